@@ -22,6 +22,7 @@ const FILES: &[&str] = &[
     "rowen/v1/job_steps.proto",
     "rowen/v1/join.proto",
     "rowen/v1/market.proto",
+    "rowen/v1/member.proto",
     "rowen/v1/model.proto",
     "rowen/v1/pod.proto",
     "rowen/v1/power.proto",

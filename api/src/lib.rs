@@ -49,6 +49,12 @@ pub const NOT_PROPOSED_KEY: &str = "rowen-not-proposed";
 pub const REASON_KEY: &str = "rowen-reason";
 /// Metadata of a request that an agent passes on: for which task, as ALLOCATION.INCARNATION.INDEX.
 pub const TASK_KEY: &str = "rowen-task";
+/// The request metadata with which a login node names the user whose call it relays.
+pub const USER_KEY: &str = "rowen-user";
+/// The response metadata with the Unix time in milliseconds at which the caller's token expires, if that is soon.
+pub const EXPIRES_KEY: &str = "rowen-token-expires";
+/// The socket of a login node's service.
+pub const LOGIN_SOCKET: &str = "/run/rowen-login/socket";
 /// Metadata of a request that reads: how fresh the answer must be.
 pub const READ_KEY: &str = "rowen-read";
 /// Metadata of an answer to it: the log index it is of.

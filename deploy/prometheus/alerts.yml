@@ -479,6 +479,14 @@ groups:
           summary: The declared watts under a power limit are missing or too low.
           fix: Compare them with `rowen power`, and correct them with `rowen power declare`.
           runbook: docs/guides/site-emergencies.md#a-power-limit-is-exceeded
+      - alert: RowenGuaranteesExceedCluster
+        expr: max(rowen_problems{kind="guarantees_exceed_cluster"}) > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: The guarantees of the queues add up to more GPUs than the cluster has.
+          fix: Compare them with `rowen queue list`, and lower them with `rowen queue set --guarantee`.
+          runbook: docs/guides/users-and-teams.md#guarantees-exceed-the-cluster
       - alert: RowenWitnessesBlocked
         expr: max(rowen_problems{kind="witnesses_blocked"}) > 0
         for: 2m

@@ -40,6 +40,7 @@ impl Default for Config {
 pub(crate) struct Rule {
     r#match: String,
     tenant: String,
+    team: String,
     queues: Vec<String>,
     queue_aliases: BTreeMap<String, String>,
     priority: u32,
@@ -56,6 +57,7 @@ impl Default for Rule {
         Rule {
             r#match: String::new(),
             tenant: "default".into(),
+            team: String::new(),
             queues: vec!["default".into()],
             queue_aliases: BTreeMap::new(),
             priority: 50,
@@ -133,6 +135,10 @@ impl Rule {
     fn check(&self) -> anyhow::Result<()> {
         check_name("match", &self.r#match.replace(['*', '?'], "x"))?;
         check_name("tenant", &self.tenant)?;
+        if !self.team.is_empty() {
+            check_name("team", &self.team)?;
+            ensure!(self.tenant == "default", "team: a tenant's jobs have no team; remove `tenant` or `team`");
+        }
         ensure!(!self.queues.is_empty(), "queues: list at least one queue");
         self.queues
             .iter()
@@ -158,6 +164,10 @@ impl Rule {
 
     pub(crate) fn tenant(&self, namespace: &str) -> String {
         self.tenant.replace(NAMESPACE, namespace)
+    }
+
+    pub(crate) fn team(&self, namespace: &str) -> String {
+        self.team.replace(NAMESPACE, namespace)
     }
 
     pub(crate) fn queue(&self, namespace: &str, asked: Option<&str>) -> Result<String, String> {

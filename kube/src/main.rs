@@ -17,7 +17,7 @@ const MAX_CONFIG_BYTES: u64 = 1 << 20;
 #[derive(Parser)]
 #[command(version)]
 struct Args {
-    /// YAML file that maps namespaces to tenants and queues.
+    /// YAML file that maps namespaces to teams, tenants and queues.
     #[arg(long, value_name = "FILE", required_unless_present = "check_idle")]
     config: Option<String>,
     /// Control plane addresses as HOST:PORT, comma-separated.

@@ -88,6 +88,7 @@ impl<'a> Builder<'_, 'a> {
         let mut spec = v1::JobSpec {
             name: name(&format!("{}.{}", pod.namespace, of.name), NAME_BYTES),
             tenant: rule.tenant(&pod.namespace),
+            team: rule.team(&pod.namespace),
             queue,
             priority: priority(rule, members),
             command: vec![COMMAND.into()],

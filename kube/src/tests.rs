@@ -236,6 +236,7 @@ fn a_wrong_configuration_names_the_key() {
     for (text, key) in [
         ("{}", "namespaces"),
         ("namespaces: [{tenant: a}]", "match"),
+        ("namespaces: [{match: a, tenant: a, team: b}]", "remove `tenant` or `team`"),
         ("namespaces: [{match: a, queue: b}]", "queue"),
         ("namespaces: [{match: a, queue_aliases: {b: c}}]", "queue_aliases"),
         ("namespaces: [{match: a, filler_value: -1}]", "filler_value"),

@@ -1,4 +1,4 @@
-//! The book of one planning cycle: what each queue and user has, including what the cycle has given, kept and reserved.
+//! The book of one planning cycle: what each queue, team and user has, including what the cycle has given, kept and reserved.
 //!
 //! Every path that starts, keeps, grows, moves or reserves work asks [`Book::admit`] with a [`Demand`] and a [`Right`].
 //! A pass that tries several changes makes them on a clone. See `docs/designs/0040-the-planners-book.md`.
@@ -14,6 +14,7 @@ mod lending;
 pub(crate) mod order;
 mod reservations;
 mod sizing;
+mod turns;
 
 use std::{
     cell::OnceCell,
@@ -26,7 +27,7 @@ use rowen_state::{
     scheduler::{
         index::End,
         jobs::JobSpec,
-        limits::Need,
+        limits::{Need, holders},
         nodes::WHOLE_MILLI,
         queues::{KeptGpus, ModelGpus, Queue, of_model},
     },
@@ -55,7 +56,7 @@ pub(crate) struct Book<'a> {
     pub(crate) view: &'a Cluster,
     accounts: Accounts<'a>,
     allowances: Allowances<'a>,
-    /// GPUs given to each queue or to a queue below it. Those of an unknown model have an empty name.
+    /// GPUs given to each queue or team, or to one below it. Those of an unknown model have an empty name.
     given: BTreeMap<QueueId, ModelGpus>,
     /// The same for each user of the queue.
     given_to_user: BTreeMap<QueueId, BTreeMap<String, u64>>,
@@ -190,7 +191,7 @@ impl<'a> Book<'a> {
         if gpu_ms == 0 {
             return;
         }
-        for queue in self.view.queue_line(&spec.queue) {
+        for queue in holders::of_job(self.view, spec) {
             let (all, users) = self.host_ms.entry(queue.id).or_default();
             *all += gpu_ms;
             *users.entry(spec.counted_user().into_owned()).or_default() += gpu_ms;
@@ -206,6 +207,18 @@ impl<'a> Book<'a> {
     pub(crate) fn forget_served(&mut self) {
         self.served.clear();
         self.changes += 1;
+    }
+
+    /// What the cycle adds to the recent usage of a queue or a team, for fair share.
+    fn added_gpu_ms(&self, holder: &Queue) -> u128 {
+        let host_ms = self.host_ms.get(&holder.id).map_or(0, |(all, _)| *all);
+        u128::from(self.given(holder, "")) * GIVEN_MS + host_ms
+    }
+
+    /// The same for one of its users.
+    fn added_gpu_ms_of(&self, holder: &Queue, user: &str) -> u128 {
+        let host_ms = self.host_ms.get(&holder.id).and_then(|(_, users)| users.get(user));
+        u128::from(self.given_to(holder, user)) * GIVEN_MS + host_ms.unwrap_or(&0)
     }
 
     fn given_to(&self, queue: &Queue, user: &str) -> u64 {

@@ -11,5 +11,5 @@ pub use self::accounts::{AccountClaim, AccountCommand, Accounts};
 pub use self::bindings::Binding;
 pub use self::join::{Admits, Enrollment, JoinToken, Joining, RejoinObstacle};
 pub use self::log_sharing::{LogSharing, ShareLogs};
-pub use self::members::TeamMember;
+pub use self::members::BuyerMember;
 pub use self::tokens::{Access, Role, SecretHash, Token};

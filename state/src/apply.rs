@@ -23,6 +23,7 @@ use crate::{
         guests::{Guest, GuestTotals},
         nodes::{NodeChange, Vouching},
         restored::RestoreCommand,
+        teams::TeamCommand,
     },
 };
 
@@ -84,6 +85,7 @@ impl Cluster {
             outcome.replan = Replan::No;
         } else if let Command::Tick
         | Command::SetQueue(_)
+        | Command::Team(TeamCommand::Set(_))
         | Command::SetDefaults(_)
         | Command::Reserve(_)
         | Command::ExtendFabric(_)
@@ -134,7 +136,12 @@ impl Cluster {
             | Command::CommitPlan(_)
             | Command::AddToken { .. }
             | Command::RemoveToken(_)
-            | Command::Team(_)
+            | Command::Member(_)
+            | Command::Team(
+                TeamCommand::Members { .. }
+                | TeamCommand::Choose { .. }
+                | TeamCommand::Groups { .. },
+            )
             | Command::ShareLogs(_)
             | Command::RevokeCertificates { .. }
             | Command::EndsTold(_)
@@ -183,7 +190,7 @@ impl Cluster {
             Command::EndsTold(number) => self.ends_told(*number),
             Command::Pods(command) => self.pod_command(command, &entry.principal, outcome),
             Command::Visit(report) => report.apply(self, outcome),
-            Command::Team(command) => command.apply(self, &entry.principal, outcome),
+            Command::Member(command) => command.apply(self, &entry.principal, outcome),
             Command::Partitions(command) => {
                 command.apply(self);
                 Ok(Reply::Done)
@@ -201,6 +208,7 @@ impl Cluster {
             Command::Restore(command) => command.apply(self).map(|()| Reply::Done),
             Command::Power(command) => Ok(command.apply(self).map(|()| Reply::Done)?),
             Command::Accounts(command) => Ok(command.apply(self).map(|()| Reply::Done)?),
+            Command::Team(command) => command.apply(self, &entry.principal),
             Command::Idle(report) => self.report_idle(report, outcome),
             Command::MailSent(number) => self.mail_sent(*number),
             Command::DeployFiller(spec) => self.deploy_filler(spec, &entry.principal, outcome),

@@ -32,6 +32,7 @@ use crate::{
         replicas::Replica,
         secrets::{Secret, SecretId},
         steps::{JobStep, StepId},
+        teams::Teams,
     },
 };
 
@@ -71,6 +72,7 @@ pub struct Cluster {
     pub(crate) steps: Table<StepId, JobStep>,
     pub(crate) goodput: Table<(u64, u128), GoodputRow>,
     pub(crate) budgets: Table<LimitScope, BudgetCounter>,
+    pub(crate) teams: Teams,
     pub(crate) derived: Derived,
 }
 
@@ -141,6 +143,7 @@ impl Cluster {
             steps: Table::new(18),
             goodput: Table::new(25),
             budgets: Table::new(60),
+            teams: Teams::from_rows(Default::default(), FIRST_VERSION),
             derived: Derived {
                 access_hash: Access::default().hash(FIRST_VERSION),
                 ..Derived::empty(&fabric, FIRST_VERSION)

@@ -5,9 +5,9 @@ use rowen_topology::FabricRecord;
 use serde::Serialize;
 
 use crate::{
-    access::{AccountCommand, Binding, SecretHash, Token},
+    access::{AccountCommand, Admits, Binding, JoinToken, Joining, SecretHash, Token},
     commerce::{
-        hosting::Hosting, market::Trade, members::TeamCommand, partitions::PartitionCommand,
+        hosting::Hosting, market::Trade, members::MemberCommand, partitions::PartitionCommand,
     },
     model::{
         AllocationId, Epoch, Feature, FillerId, JobChange, JobId, NodeId, Principal, ReplicaId,
@@ -27,6 +27,7 @@ use crate::{
         sites::SiteRules,
         sources::SourceReport,
         steps::StepCommand,
+        teams::TeamCommand,
         timing::Timing,
     },
 };
@@ -235,7 +236,7 @@ pub enum Command {
     /// Manages health checks, repairs and probation.
     Care(crate::scheduler::care::Care),
     /// Manages join tokens, or admits a machine that has presented one.
-    Joining(crate::access::Joining),
+    Joining(Joining),
     /// Like [`Command::SetFabric`], but fails if the new fabric omits a node.
     ExtendFabric(FabricRecord),
     /// A gang has missed its progress deadline.
@@ -253,7 +254,8 @@ pub enum Command {
     /// The visit of a guest node has advanced.
     Visit(VisitReport),
     /// Changes a buyer's members or its privacy.
-    Team(TeamCommand),
+    #[serde(rename = "Team")]
+    Member(MemberCommand),
     /// Manages the InfiniBand partitions of leases.
     Partitions(PartitionCommand),
     /// Changes the settings for sites.
@@ -270,6 +272,9 @@ pub enum Command {
     ShareLogs(crate::access::ShareLogs),
     /// Records the Unix accounts of tasks.
     Accounts(AccountCommand),
+    /// Manages teams and their members.
+    #[serde(rename = "Teams")]
+    Team(TeamCommand),
 }
 
 /// One job of [`Command::SubmitJobs`].
@@ -341,6 +346,17 @@ impl Command {
             }
             Command::Pods(PodCommand::Replace(_, spec)) if shares_logs(spec) => Feature::SharedLogs,
             Command::Accounts(_) => Feature::Accounts,
+            Command::Team(_) => Feature::Teams,
+            Command::SetQueue(spec) if !spec.members.is_empty() => Feature::Teams,
+            Command::SubmitJob(spec) if spec.team.is_some() => Feature::Teams,
+            Command::SubmitJobs(all) if all.iter().any(|one| one.spec.team.is_some()) => {
+                Feature::Teams
+            }
+            Command::Pods(PodCommand::Replace(_, spec)) if spec.team.is_some() => Feature::Teams,
+            Command::Joining(
+                Joining::LoginNode(..)
+                | Joining::AddToken(_, JoinToken { admits: Admits::LoginNode, .. }),
+            ) => Feature::Teams,
             Command::Trade(trade) if matches!(**trade, Trade::ReplaceSecret(_)) => {
                 Feature::KeyReplacement
             }

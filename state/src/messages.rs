@@ -18,6 +18,7 @@ pub(crate) mod refusal;
 pub(crate) mod reservation;
 pub(crate) mod roles;
 pub(crate) mod stored;
+mod teams;
 pub(crate) mod why;
 
 pub use self::needs::Asks;
@@ -463,7 +464,14 @@ impl<'a> Words<'a> {
         job.part_name().map_or_else(|| number.to_string(), |part| format!("{number}_{part}"))
     }
 
+    /// A queue, or the team whose account has this ID.
     fn queue(&self, id: QueueId) -> Name {
+        let team = crate::scheduler::teams::Teams::of(self.view).account(id);
+        if let Some(name) =
+            team.map(|team| &team.spec.name).filter(|_| self.reader == Reader::Everything)
+        {
+            return Name::known(format!("team {name}"), name);
+        }
         match self.view.queues().get(id).map(|queue| queue.spec.name.as_str()) {
             Some(name) if self.knows(self.view.tenant_of_queue(name)) => {
                 Name::known(format!("queue {name}"), name)

@@ -29,5 +29,6 @@ pub mod secrets;
 pub mod sites;
 pub mod sources;
 pub mod steps;
+pub mod teams;
 pub mod timing;
 pub(crate) mod updates;

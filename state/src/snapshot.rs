@@ -33,6 +33,7 @@ use crate::{
         replicas::Replica,
         secrets::Secret,
         steps::JobStep,
+        teams::{Teams, table::TeamRows},
     },
 };
 
@@ -68,6 +69,7 @@ pub(crate) struct Snapshot {
     pub(crate) stored_months: Since<5, Vec<StoredMonth>>,
     pub(crate) partitions: Since<6, PartitionRows>,
     pub(crate) budgets: Since<7, Vec<BudgetCounter>>,
+    pub(crate) teams: Since<8, TeamRows>,
 }
 
 /// Why bytes cannot be used as a snapshot.
@@ -131,6 +133,7 @@ impl Cluster {
             stored_months: Since(self.commerce.stored_months.values().cloned().collect()),
             partitions: Since(self.commerce.partitions.rows()),
             budgets: Since(self.budgets.values().cloned().collect()),
+            teams: Since(self.teams.rows()),
         };
         Ok(codec::encode(self.meta.version, snapshot)?)
     }
@@ -165,6 +168,7 @@ impl Cluster {
         });
         fill(&mut cluster.budgets, snapshot.budgets.0, version, BudgetCounter::key);
         cluster.commerce.hosted = Hosted::from_rows(snapshot.hosted.0, version);
+        cluster.teams = Teams::from_rows(snapshot.teams.0, version);
         cluster.care = CareState::from_rows(snapshot.care.0, version);
         cluster.commerce.partitions = Partitions::from_rows(snapshot.partitions.0, version);
         cluster.commerce.market = Arc::new(snapshot.market);

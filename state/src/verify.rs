@@ -24,11 +24,13 @@ use crate::{
         accounting::{Class, UsageKey},
         fillers::FillerState,
         jobs::{Job, JobState, Text, TextId},
+        limits::holders,
         nodes::{
             Allocation, GpuSlot, Liveness, Node, Owner, StopReason, TaskPhase, WHOLE_MILLI,
             health::Parts,
         },
         queues::{Cell, Queue},
+        teams::DEFAULT_TEAM,
     },
 };
 
@@ -381,10 +383,11 @@ impl Cluster {
         }
     }
 
-    /// A queue has what its gangs have. That is within its limits, unless it may have more for now ([`Queue::over`]).
+    /// A queue or a team has what its gangs have. That is within its limits, unless it may have more for now ([`Queue::over`]).
     fn verify_queues(&self, findings: &mut Findings) {
         let mut counted = self.counted_uses();
-        for (id, queue) in self.queues.iter() {
+        for queue in holders::all(self) {
+            let id = queue.id;
             let found = || format!("{}: {:?} of {:?}", queue.spec.name, queue.used, queue.spec);
             let (used, users) = counted.remove(&id).unwrap_or_default();
             findings.check(queue.used == used, Check::QueueUse, found);
@@ -403,12 +406,23 @@ impl Cluster {
                 let within = quota.limit_gpus.is_none_or(|limit| queue.used_of(model) <= limit);
                 findings.check(within || queue.over, Check::QueueLimit, found);
             }
+            if !self.queues.contains(id) {
+                continue;
+            }
             let named = self.derived.queues_by_name.get(&queue.spec.name) == Some(&id);
             findings.check(named, Check::QueueNames, found);
             self.verify_cells(id, queue, findings);
             let above = self.check_parent(&queue.spec).is_ok();
             findings.check(above, Check::QueueTree, found);
         }
+        let is_charged =
+            |job: &&Job| job.spec.team.iter().all(|team| self.teams.named(team).is_some());
+        let lost = self.jobs.values().find(|job| !job.state.ended() && !is_charged(job));
+        let is_complete = self.teams.is_empty()
+            || (!self.queues.is_empty() && self.teams.named(DEFAULT_TEAM).is_some());
+        findings.check(lost.is_none() && is_complete, Check::QueueNames, || {
+            format!("teams, job {:?}", lost.map(|job| job.id))
+        });
         let versioned = self.queues.is_empty() || self.has(Earlier::Queues);
         findings.check(versioned, Check::QueuesVersioned, String::new);
     }
@@ -616,6 +630,7 @@ impl Cluster {
             && self.commerce.stored_months.fresh_digest(version)
                 == self.commerce.stored_months.digest()
             && self.goodput.fresh_digest(version) == self.goodput.digest()
+            && self.teams.is_consistent(version)
             && self.budgets.fresh_digest(version) == self.budgets.digest()
             && self.commerce.hosted.fresh_digests(version) == self.commerce.hosted.digests()
             && self.care.nodes.fresh_digest(version) == self.care.nodes.digest()

@@ -654,6 +654,7 @@ fn job_spec(name: &str, options: &Options<'_>) -> JobSpec {
             ..Control::default()
         }),
         account: None.into(),
+        team: None.into(),
     }
 }
 

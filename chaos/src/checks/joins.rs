@@ -25,7 +25,9 @@ impl World {
             Joining::RevokeToken(name) => {
                 return self.tokens.retain(|_, token| token.name != *name);
             }
-            Joining::Node(secret, ..) | Joining::Replica(secret, _) => secret,
+            Joining::Node(secret, ..)
+            | Joining::Replica(secret, _)
+            | Joining::LoginNode(secret, ..) => secret,
         };
         let now_ms = self.control.core.cluster().now_ms();
         let token = self.tokens.get(secret).filter(|token| now_ms < token.expires_ms).cloned();
@@ -45,7 +47,7 @@ impl World {
         let is_retry = known.is_some_and(|known| known.key == new.key);
         let is_unused = known.is_none() && node.liveness == Liveness::Unknown;
         match &token.admits {
-            Admits::Replicas => false,
+            Admits::Replicas | Admits::LoginNode => false,
             Admits::Guests => node.is_guest() && (is_retry || node.is_absent()),
             _ if node.is_guest() => false,
             Admits::Replacement(only) if *only != node.name => false,

@@ -43,6 +43,7 @@ fn spec(rng: &mut Rng) -> QueueSpec {
         max_priority: rng.chance(15).then(|| rng.between(0, 2) as u32),
         max_tolerance_ms: 0.into(),
         forbids_tolerance: false.into(),
+        members: Default::default(),
         limits: Default::default(),
         policy: Default::default(),
         replica_value_micros: None.into(),

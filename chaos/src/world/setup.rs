@@ -249,6 +249,7 @@ pub(crate) fn plain_job(number: usize, rng: &mut Rng) -> JobSpec {
         shape: Default::default(),
         control: Box::default(),
         account: None.into(),
+        team: None.into(),
     };
     if rng.chance(20) {
         // A node has 16 cores for each GPU, so some jobs leave GPUs without cores.

@@ -95,6 +95,7 @@ calls! {
         list_join_tokens(ListJoinTokensRequest) -> ListJoinTokensResponse;
         revoke_join_token(RevokeJoinTokenRequest, request) -> RevokeJoinTokenResponse;
         join_node(JoinNodeRequest) -> JoinNodeResponse;
+        join_login_node(JoinNodeRequest) -> JoinNodeResponse;
         join_replica(JoinReplicaRequest) -> JoinReplicaResponse;
         renew_certificate(RenewCertificateRequest) -> RenewCertificateResponse;
     }
@@ -109,6 +110,13 @@ calls! {
         list_limits(ListLimitsRequest) -> ListLimitsResponse;
         get_report(GetReportRequest) -> UsageReport;
         remove_queue(RemoveQueueRequest, request) -> RemoveQueueResponse;
+    }
+    teams {
+        set_team(SetTeamRequest, request) -> TeamChanged;
+        list_teams(ListTeamsRequest) -> ListTeamsResponse;
+        remove_team(RemoveTeamRequest, request) -> TeamChanged;
+        change_team_members(ChangeTeamMembersRequest, request) -> TeamChanged;
+        set_default_team(SetDefaultTeamRequest, request) -> TeamChanged;
     }
     fillers {
         deploy_filler(DeployFillerRequest, request) -> DeployFillerResponse;
@@ -177,7 +185,7 @@ calls! {
         read_batches(ListBatchesRequest) -> ListBatchesResponse;
         read_batch_files(ListBatchFilesRequest) -> ListBatchFilesResponse;
     }
-    teams {
+    members {
         list_members(ListMembersRequest) -> ListMembersResponse;
         invite_member(InviteMemberRequest, request) -> MemberChanged;
         rotate_token(RotateTokenRequest, request) -> MemberChanged;

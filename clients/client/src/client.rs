@@ -17,7 +17,7 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::{Response, Status};
 
 use crate::connect::connect;
-use crate::error::{CallError, ConnectFailure, PATIENCE, may_pass, wants_tls};
+use crate::error::{CallError, ConnectFailure, PATIENCE, SOCKET_PREFIX, may_pass, wants_tls};
 use crate::headers::{Channel, Headers, is_local};
 use crate::logins::{self, Login};
 use crate::review::{Review, Reviewer};
@@ -47,8 +47,8 @@ pub struct Options {
     pub read: Option<String>,
 }
 
-/// A callback that receives the log index of a response.
-type OnIndex = Box<dyn Fn(u64) + Send + Sync>;
+/// A callback that receives a number from the metadata of a response.
+type OnNumber = Box<dyn Fn(u64) + Send + Sync>;
 
 /// The pending result of a call, including its retries.
 pub type Call<'a, T> = BoxFuture<'a, Result<T, CallError>>;
@@ -71,7 +71,8 @@ pub struct Client {
     tls: Option<PathBuf>,
     /// Made of the files in `tls` when first used.
     connector: Option<Connector>,
-    on_index: Option<OnIndex>,
+    /// The callback for each key of the metadata.
+    callbacks: Vec<(&'static str, OnNumber)>,
     review: Option<Review>,
     /// Whether an attempt of the current call may have been executed although it has failed.
     is_uncertain: bool,
@@ -102,7 +103,7 @@ impl Client {
             seq: 0,
             tls,
             connector: None,
-            on_index: None,
+            callbacks: Vec::new(),
             review: None,
             is_uncertain: false,
             checks_release: false,
@@ -120,13 +121,23 @@ impl Client {
 
     /// Calls `callback` with the log index of each response that reports one.
     pub fn on_index(&mut self, callback: impl Fn(u64) + Send + Sync + 'static) {
-        self.on_index = Some(Box::new(callback));
+        self.callbacks.push((rowen_api::INDEX_KEY, Box::new(callback)));
+    }
+
+    /// Calls `callback` with the Unix time at which the token expires, for each response that says that it is soon.
+    pub fn on_expiry(&mut self, callback: impl Fn(u64) + Send + Sync + 'static) {
+        self.callbacks.push((rowen_api::EXPIRES_KEY, Box::new(callback)));
+    }
+
+    /// Whether the client reaches the cluster through the socket of a login node.
+    pub fn uses_login_node(&self) -> bool {
+        self.addrs.iter().all(|addr| addr.starts_with(SOCKET_PREFIX)) && !self.addrs.is_empty()
     }
 
     /// Whether the way to the cluster is safe: over TLS, or on this machine, so that no third party reads along or
     /// poses as the cluster.
     pub fn is_private(&self) -> bool {
-        self.tls.is_some() || self.addrs.iter().all(|addr| is_local(addr))
+        self.tls.is_some() || self.uses_login_node() || self.addrs.iter().all(|addr| is_local(addr))
     }
 
     /// The base URL of the replica that answered last, or else of the first replica.
@@ -322,7 +333,7 @@ impl Client {
                         Ok(Ok(response)) => {
                             self.answered = true;
                             self.is_supported |= checks_release;
-                            self.report_index(&response);
+                            self.report_numbers(&response);
                             return Ok(response.into_inner());
                         }
                         Ok(Err(status)) if may_pass(&status) => {
@@ -385,11 +396,11 @@ impl Client {
         }
     }
 
-    fn report_index<T>(&self, response: &Response<T>) {
-        let index = response.metadata().get(rowen_api::INDEX_KEY);
-        let index = index.and_then(|index| index.to_str().ok()?.parse().ok());
-        if let (Some(callback), Some(index)) = (&self.on_index, index) {
-            callback(index);
+    fn report_numbers<T>(&self, response: &Response<T>) {
+        for (key, callback) in &self.callbacks {
+            let number =
+                response.metadata().get(*key).and_then(|text| text.to_str().ok()?.parse().ok());
+            number.into_iter().for_each(callback);
         }
     }
 

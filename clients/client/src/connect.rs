@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use rowen_tls::Connector;
 use tonic::transport::{Channel, Endpoint};
 
-use crate::error::{CallError, ConnectFailure};
+use crate::error::{CallError, ConnectFailure, SOCKET_PREFIX};
 
 /// How long one address may take to accept a connection.
 const CONNECT: Duration = Duration::from_secs(2);
@@ -19,6 +19,11 @@ pub(crate) async fn connect(
     connector: &Connector,
 ) -> Result<Result<Channel, ConnectFailure>, CallError> {
     let bad = || CallError::BadAddress { addr: addr.to_owned() };
+    if let Some(path) = addr.strip_prefix(SOCKET_PREFIX) {
+        let endpoint = Endpoint::from_static("http://localhost").connect_timeout(CONNECT);
+        let channel = rowen_tls::connect_to_root(&endpoint, path.as_ref()).await;
+        return Ok(channel.map_err(|error| ConnectFailure::Other(innermost(&error))));
+    }
     if addr.contains('/') || !addr.contains(':') {
         return Err(bad());
     }

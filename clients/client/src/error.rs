@@ -12,6 +12,9 @@ pub(crate) const PATIENCE: Duration = Duration::from_secs(15);
 /// Where `rowen dev` listens by default.
 pub const DEFAULT_ADDR: &str = "127.0.0.1:7077";
 
+/// The start of an address that is the path of a login node's socket.
+pub const SOCKET_PREFIX: &str = "unix:";
+
 /// Why a call has no answer.
 #[derive(Debug, thiserror::Error)]
 pub enum CallError {
@@ -88,6 +91,9 @@ pub enum ConnectFailure {
 fn advice(addrs: &str) -> &'static str {
     match addrs {
         DEFAULT_ADDR => "start a cluster with `rowen dev` or set ROWEN_ADDR",
+        _ if addrs.starts_with(SOCKET_PREFIX) => {
+            "ask an operator to start the service rowen-login, or set ROWEN_ADDR"
+        }
         _ => {
             "check that the replicas are running, and that --addr, ROWEN_ADDR or the context is correct"
         }

@@ -17,7 +17,7 @@ mod services;
 pub use client::{Call, Client, Options, random_id};
 pub use clock::{boottime_ns, now_ms};
 pub use contexts::{Context, Contexts};
-pub use error::{CallError, ConnectFailure, DEFAULT_ADDR, may_pass};
+pub use error::{CallError, ConnectFailure, DEFAULT_ADDR, SOCKET_PREFIX, may_pass};
 pub use headers::{Channel, Headers};
 pub use review::Reviewer;
 pub use services::{

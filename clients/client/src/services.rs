@@ -18,6 +18,7 @@ use rowen_api::v1::pod_service_client::PodServiceClient;
 use rowen_api::v1::queue_service_client::QueueServiceClient;
 use rowen_api::v1::session_service_client::SessionServiceClient;
 use rowen_api::v1::team_service_client::TeamServiceClient;
+use rowen_api::v1::teams_service_client::TeamsServiceClient;
 use rowen_api::v1::{ListJobsRequest, ListJobsResponse};
 use tonic::{Response, Status, Streaming};
 
@@ -102,8 +103,12 @@ pub fn cluster(channel: Channel) -> ClusterServiceClient {
 }
 
 /// The members of buyers.
-pub(crate) fn teams(channel: Channel) -> TeamServiceClient {
+pub(crate) fn members(channel: Channel) -> TeamServiceClient {
     TeamServiceClient::new(channel)
+}
+
+pub(crate) fn teams(channel: Channel) -> TeamsServiceClient {
+    TeamsServiceClient::new(channel)
 }
 
 /// Summaries and sign-in links for the console.

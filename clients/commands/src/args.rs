@@ -91,6 +91,9 @@ pub(crate) enum Verb {
     /// List jobs (shortcut for `job list`), or manage queues.
     #[command(visible_alias = "jobs", after_help = "Example:\n  rowen queue --me")]
     Queue(QueueArgs),
+    /// List teams, which jobs are charged to, or manage them.
+    #[command(subcommand, arg_required_else_help = true)]
+    Team(crate::verbs::team::TeamVerb),
     /// Explain why a job is waiting (shortcut for `job why`).
     #[command(after_help = "Example:\n  rowen why 42")]
     Why(JobIdArgs),
@@ -303,6 +306,11 @@ pub(crate) enum Verb {
         after_help = "Example:\n  rowen agent --server head1:7077 --node node7 --dir /var/lib/rowen-agent --tls /etc/rowen/tls"
     )]
     Agent(AgentArgs),
+    /// Run the service of a login node, whose Unix users then need no token.
+    ///
+    /// Run it as root. At its first start, it needs a token from `rowen join-token create --role login`.
+    #[command(after_help = "Example:\n  rowen login-node --join-token-file /etc/rowen/login.token")]
+    LoginNode(crate::verbs::login_node::LoginNodeArgs),
     /// Run a gateway, which serves hosted models through the OpenAI and Anthropic APIs.
     #[command(
         after_help = "Example:\n  rowen gateway --listen 127.0.0.1:8080 --data-dir /var/lib/rowen-gateway"

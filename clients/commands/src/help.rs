@@ -9,12 +9,15 @@ use crate::args::RowenArgs;
 
 /// Each heading with its commands, in display order.
 const GROUPS: [(&str, &str); 7] = [
-    ("Job commands", "submit plan queue why logs cancel job report secret checkpoint heartbeat"),
+    (
+        "Job commands",
+        "submit plan queue why logs cancel job report team secret checkpoint heartbeat",
+    ),
     ("Commands inside jobs", "run exec step port-forward cp ssh-proxy"),
     ("Buyer commands", "offers quote lease model key member invoice usage tenant"),
     (
         "Operator commands",
-        "status node health doctor fabric import filler calendar power whatif cluster serve agent gateway guest debug replay",
+        "status node health doctor fabric import filler calendar power whatif cluster serve agent login-node gateway guest debug replay",
     ),
     ("Seller commands", "inventory market price buyer"),
     ("Access commands", "context login logout console whoami cert token join-token user audit"),

@@ -46,7 +46,7 @@ const SLURM: [(&[&str], &str); 23] = [
     (&["--gres", "-G", "--gpus-per-node"], "to set the GPUs per worker, use -g 8 or --gpus 8"),
     (&["--gpus-per-task"], "to set the GPUs per worker, use -g 8 or --gpus 8"),
     (&["--partition"], "partitions are called queues; use --queue NAME"),
-    (&["--account", "-A"], "accounts are called tenants; use --set tenant=NAME"),
+    (&["--account", "-A"], "accounts are called teams; use --team NAME"),
     (&["--chdir", "-D"], "to set the working directory, use --set working_dir=DIR"),
     (&["--export"], "to export variables, use --env NAME, --env NAME=VALUE or --env-all"),
     (&["--exclusive"], "for exclusive nodes, use --set nodes.exclusive=true"),

@@ -41,6 +41,11 @@ pub(crate) struct Cluster {
     pub(crate) policies: BTreeMap<String, QueuePolicy>,
 }
 
+/// The most nodes of a job in a partition, or the word for no limit.
+pub(crate) fn most_nodes(policy: &QueuePolicy, unlimited: &str) -> String {
+    if policy.max_job_nodes == 0 { unlimited.to_owned() } else { policy.max_job_nodes.to_string() }
+}
+
 /// GPUs as a generic resource, such as `gpu:h100:8`.
 pub(crate) fn gres(model: &str, gpus: usize) -> String {
     match model.to_lowercase().replace([' ', ':', ','], "_") {

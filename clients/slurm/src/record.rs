@@ -268,7 +268,8 @@ impl<'a> Record<'a> {
     }
 
     pub(crate) fn account(&self) -> &'a str {
-        self.attribute("SLURM_JOB_ACCOUNT").unwrap_or(&self.spec.tenant)
+        let own = if self.spec.team.is_empty() { &self.spec.tenant } else { &self.spec.team };
+        self.attribute("SLURM_JOB_ACCOUNT").unwrap_or(own)
     }
 
     pub(crate) fn qos(&self) -> &'a str {

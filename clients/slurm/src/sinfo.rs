@@ -71,6 +71,8 @@ enum Get {
     Partition(fn(&str) -> Value),
     /// A time limit of the partition in milliseconds, and the word for none. The same rule applies.
     Limit(fn(&QueuePolicy) -> u64, &'static str),
+    /// From the partition's policy, with the same rule.
+    Policy(fn(&QueuePolicy) -> Value),
     /// From a node, with the same rule.
     Node(fn(&Machine) -> Value),
     /// The smallest value of the nodes, followed by `+` if they differ.
@@ -110,7 +112,7 @@ const FIELDS: &[Field<Get>] = &[
     field('P', "Partition", "PARTITION", Get::Partition(|name| format!("{name}{}", if name == DEFAULT_PARTITION { "*" } else { "" }).into())),
     field('r', "Root", "ROOT", Get::Partition(|_| "no".into())),
     field('R', "PartitionName", "PARTITION", Get::Partition(|name| name.into())),
-    field('s', "Size", "JOB_SIZE", Get::Partition(|_| "1-infinite".into())),
+    field('s', "Size", "JOB_SIZE", Get::Policy(|policy| format!("1-{}", crate::nodes::most_nodes(policy, "infinite")).into())),
     field('t', "StateCompact", "STATE", Get::Node(|node| node.state(false).into())),
     field('T', "StateLong", "STATE", Get::Node(|node| node.state(true).into())),
     field('u', "User", "USER", Get::Node(|_| "Unknown".into())),
@@ -215,6 +217,7 @@ fn lines<'a>(
             let key = layout.columns.iter().filter_map(|column| match column.field.get {
                 Get::Partition(get) => Some(get(partition)),
                 Get::Limit(get, absent) => Some(limit(cluster, partition, get, absent)),
+                Get::Policy(get) => cluster.policies.get(partition).map(get),
                 Get::Node(get) => Some(get(node)),
                 Get::Size(get) if args.exact => Some(Value::Number(get(node))),
                 _ => None,
@@ -240,6 +243,9 @@ fn value(field: &Field<Get>, (partition, nodes): &Line<'_>, cluster: &Cluster) -
     match field.get {
         Get::Partition(get) => get(partition),
         Get::Limit(get, absent) => limit(cluster, partition, get, absent),
+        Get::Policy(get) => {
+            cluster.policies.get(*partition).map_or_else(|| get(&QueuePolicy::default()), get)
+        }
         Get::Node(get) => get(nodes[0]),
         Get::Total(get) => get(nodes),
         Get::Size(get) => {

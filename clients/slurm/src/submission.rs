@@ -3,7 +3,8 @@
 use std::{cell::LazyCell, collections::BTreeMap, env, fs, time::Duration};
 
 use anyhow::Context as _;
-use rowen_api::v1::{JobSpec, PlanJobRequest, SubmitJobRequest};
+use rowen_api::v1::{ErrorParts, JobSpec, PlanJobRequest, SubmitJobRequest};
+use rowen_client::CallError;
 use rowen_spec::{
     JobFile, Problem, Source,
     sbatch::{Component, Options, Program, command_line, job_name, values::Export},
@@ -18,6 +19,10 @@ use crate::{
 
 /// How long a submission waits for the scheduler to check whether the job can ever start.
 const PLAN_LIMIT: Duration = Duration::from_secs(2);
+
+/// Tools search for these words of Slurm's, and then wait for a free place.
+const LIMIT_ERROR: &str =
+    "Job violates accounting/QOS policy (job submit limit, user's size and/or time limits)";
 
 /// Parses the command line. Returns `None` after printing the help or the version.
 pub(crate) fn parse(command: &Command, program: Program) -> anyhow::Result<Option<Vec<Component>>> {
@@ -171,7 +176,15 @@ impl Submission {
         } else {
             "Unable to allocate resources"
         };
-        let accepted = command.client.submit_job(request).await.context(failure)?;
+        let accepted =
+            command.client.submit_job(request).await.map_err(|error| match limit_reason(&error) {
+                Some(reason) => {
+                    command.say(&format!("error: {reason}"));
+                    anyhow::Error::from(error).context(LIMIT_ERROR)
+                }
+                None => error.into(),
+            });
+        let accepted = accepted.context(failure)?;
         accepted.warnings.iter().for_each(|warning| command.say(&format!("warning: {warning}")));
         Ok(accepted.id)
     }
@@ -194,6 +207,20 @@ impl Submission {
         command.say(&format!("Job 0 to start at {start} using {cpus} processors on nodes {nodes} in partition {queue}"));
         Ok(0)
     }
+}
+
+/// The name that Slurm gives to the limit for which a job was rejected. A team's is that of an association, and so is a
+/// queue's, as in the reasons of waiting jobs.
+fn limit_reason(error: &CallError) -> Option<&'static str> {
+    let CallError::Refused { status } = error else { return None };
+    let ErrorParts { limit, is_user_limit, .. } = ErrorParts::of(status);
+    Some(match (limit.as_str(), is_user_limit) {
+        ("submitted", true) => "AssocMaxSubmitJobLimit",
+        ("submitted", false) => "AssocGrpSubmitJobsLimit",
+        ("job-gpus", _) => "AssocMaxGRESPerJob",
+        ("job-nodes", _) => "AssocMaxNodePerJobLimit",
+        _ => return None,
+    })
 }
 
 /// The last component of a path, which is the default name of a job or step.

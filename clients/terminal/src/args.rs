@@ -1,10 +1,12 @@
 //! Selects the cluster to connect to, from command-line options or, by default, environment variables.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::sync::Once;
 use std::{env, fmt};
 
 use clap::Args;
-use rowen_client::{Client, DEFAULT_ADDR, Options};
+use rowen_api::LOGIN_SOCKET;
+use rowen_client::{Client, DEFAULT_ADDR, Options, SOCKET_PREFIX};
 
 use crate::note;
 
@@ -12,7 +14,7 @@ use crate::note;
 #[derive(Clone, Debug, Default, Args)]
 pub struct ClusterArgs {
     /// Control plane addresses as HOST:PORT, comma-separated and tried in order [env: ROWEN_ADDR]
-    /// [default: 127.0.0.1:7077].
+    /// [default: the service of a login node, or else 127.0.0.1:7077].
     // ROWEN_ADDR is read in `addresses` and not by clap, which would also write it into the --addr that `rowen agent`
     // has for something else.
     #[arg(
@@ -69,6 +71,21 @@ impl fmt::Debug for Selected {
     }
 }
 
+fn warn_of_expiry(unix_ms: u64) {
+    static WARNED: Once = Once::new();
+    WARNED.call_once(|| {
+        let left = match unix_ms.saturating_sub(rowen_client::now_ms()).div_ceil(60_000) {
+            ..=1 => "less than a minute".to_owned(),
+            minutes @ ..=120 => format!("{minutes} minutes"),
+            minutes @ ..=2_880 => format!("{} hours", minutes / 60),
+            minutes => format!("{} days", minutes / 1_440),
+        };
+        note(&format!(
+            "warning: your token expires in {left}; run `rowen login`, or ask for a new token"
+        ));
+    });
+}
+
 /// What `--read` takes.
 fn freshness(text: &str) -> Result<String, String> {
     match text {
@@ -104,6 +121,7 @@ impl ClusterArgs {
         if !self.has_credentials() {
             client.use_login();
         }
+        client.on_expiry(warn_of_expiry);
         if let Some(read) = self.read.clone() {
             let last = std::sync::Mutex::new(None);
             client.on_index(move |index| {
@@ -115,7 +133,7 @@ impl ClusterArgs {
         client
     }
 
-    /// The addresses of the flag, else those of ROWEN_ADDR, else the usual one.
+    /// The addresses of the flag, else those of ROWEN_ADDR, else a login node's socket, else the usual one.
     fn addresses(&self) -> Vec<String> {
         let split = |text: String| text.split(',').map(str::to_owned).collect::<Vec<_>>();
         let given = if self.addr.is_empty() {
@@ -126,7 +144,14 @@ impl ClusterArgs {
         let mut addrs: Vec<String> =
             given.iter().map(|a| a.trim().to_owned()).filter(|a| !a.is_empty()).collect();
         if addrs.is_empty() {
-            addrs.push(DEFAULT_ADDR.to_owned());
+            // The directory outlasts the service. While that is down, any user could listen on the default address.
+            let is_login_node = Path::new(LOGIN_SOCKET).parent().is_some_and(Path::exists);
+            let has_credentials =
+                self.tls.is_some() || crate::context::variable("ROWEN_TOKEN").is_some();
+            addrs.push(match is_login_node && !has_credentials {
+                true => format!("{SOCKET_PREFIX}{LOGIN_SOCKET}"),
+                false => DEFAULT_ADDR.to_owned(),
+            });
         }
         addrs
     }

@@ -112,6 +112,7 @@ fn gang_from_proto(spec: v1::JobSpec) -> Result<JobSpec, FieldError> {
         control: Box::new(control_from_proto(&spec)?),
         user: String::new(),
         account: None.into(),
+        team: given(spec.team).into(),
         run: Box::new(RunOptions {
             ranks: spec.ranks,
             kind: kind.into(),

@@ -67,8 +67,13 @@ pub fn slurm_site(bytes: &[u8]) {
         None => Err(rowen_text::TextError::Io(std::io::ErrorKind::NotFound.into())),
     };
     let dump = files.get(1).map(|(name, _)| *name);
-    let site = crate::convert_site(SiteFiles { conf: names[0], dump, partitions: &[] }, &read);
-    check(site.map(|site| site.notes));
+    for accounts in [crate::AccountsAs::Teams, crate::AccountsAs::Tenants] {
+        let site = crate::convert_site(
+            SiteFiles { conf: names[0], dump, partitions: &[], accounts },
+            &read,
+        );
+        check(site.map(|site| site.notes));
+    }
 }
 
 /// Parses the JSON body that sets a power limit.

@@ -35,10 +35,12 @@ pub struct JobFile {
     #[serde(default = "default_word")]
     #[schemars(regex(pattern = NAME_PATTERN))]
     tenant: String,
-    /// Queue to submit to.
-    #[serde(default = "default_word")]
+    /// Team that the job is charged to. By default, it is your default team.
     #[schemars(regex(pattern = NAME_PATTERN))]
-    queue: String,
+    team: Option<String>,
+    /// Queue to submit to. By default, it is the team's queue, or else `default`.
+    #[schemars(regex(pattern = NAME_PATTERN))]
+    queue: Option<String>,
     /// Priority from 0 to 1000. Higher priorities are scheduled first.
     #[serde(default = "default_priority")]
     #[schemars(range(min = 0, max = 1000))]
@@ -296,7 +298,8 @@ impl JobFile {
             name: self.name,
             kind: if self.kind == JobKind::Batch { "batch" } else { "" }.to_owned(),
             tenant: self.tenant,
-            queue: self.queue,
+            team: self.team.unwrap_or_default(),
+            queue: self.queue.unwrap_or_default(),
             priority: self.priority,
             // A cluster that does not know roles then rejects the job, instead of running a single gang.
             workers: if self.roles.is_empty() { self.workers } else { 0 },

@@ -65,8 +65,8 @@ pub use review::{job_warnings, review, review_filler};
 pub use sbatch::{Flags, Script, is_slurm_job, label, request_mail};
 pub use schemas::schema;
 pub use slurm_site::{
-    CLOSED_LABEL, ReadFile, Site, SiteFiles, SiteQueue, Tenant, convert_site, is_mig_type,
-    merge_fabric, partition_label,
+    AccountsAs, CLOSED_LABEL, ReadFile, Site, SiteFiles, SiteQueue, SiteTeam, Tenant, convert_site,
+    is_mig_type, merge_fabric, partition_label,
 };
 pub use task_range::TaskRange;
 pub use units::{Size, percent_in, seconds_up_to};

@@ -1,5 +1,5 @@
 //! Converts a Slurm site's configuration (`slurm.conf`, its topology file and an `sacctmgr dump`) to a fabric, queues
-//! and tenants.
+//! and teams or tenants.
 //!
 //! Every setting is either converted or reported. Files are read through a function that the caller provides, and the
 //! cluster is never contacted.
@@ -16,12 +16,14 @@ mod names;
 mod nodes;
 mod partitions;
 mod policy;
+mod qos;
 mod queue;
+mod teams;
 #[cfg(test)]
 mod tests;
 mod topology;
 
-use std::path::Path;
+use std::{collections::BTreeMap, path::Path};
 
 use rowen_topology::FabricRecord;
 
@@ -30,6 +32,7 @@ pub use self::conf::ReadFile;
 pub use self::names::{CLOSED_LABEL, partition_label};
 pub use self::nodes::is_mig_type;
 pub use self::queue::SiteQueue;
+pub use self::teams::SiteTeam;
 pub use self::topology::merge_fabric;
 use self::{associations::Associations, dump::Dump, entry::file_error, findings::Findings};
 use crate::FileError;
@@ -43,6 +46,17 @@ pub struct SiteFiles<'a> {
     pub dump: Option<&'a Path>,
     /// The partitions to convert. If the list is empty, all partitions and nodes are converted.
     pub partitions: &'a [String],
+    /// What the accounts become.
+    pub accounts: AccountsAs,
+}
+
+/// The counterpart of Slurm's accounts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AccountsAs {
+    /// Teams, whose limits apply in every queue.
+    Teams,
+    /// Tenants, each with a queue that has its limits.
+    Tenants,
 }
 
 /// A Slurm site in Rowen's terms.
@@ -52,7 +66,13 @@ pub struct Site {
     pub fabric: FabricRecord,
     /// The queues, with parents before their children.
     pub queues: Vec<SiteQueue>,
-    /// One tenant per account.
+    /// One team per account, with parents before their children.
+    pub teams: Vec<SiteTeam>,
+    /// The default team of each user who is in several.
+    pub default_teams: BTreeMap<String, String>,
+    /// Whether Slurm rejects the jobs of users who are in no account.
+    pub needs_account: bool,
+    /// One tenant per account, instead of the teams.
     pub tenants: Vec<Tenant>,
     /// Assumptions and approximations.
     pub notes: Vec<String>,
@@ -71,7 +91,8 @@ pub fn convert_site(files: SiteFiles<'_>, read: ReadFile<'_>) -> Result<Site, Fi
         None => Dump::default(),
     };
     let defaults = policy::Defaults::take(&mut conf.cluster, &mut findings)?;
-    let period = limits::budget_period(&conf.cluster);
+    let period =
+        limits::budget_period(&conf.cluster).map_err(|text| file_error(files.conf, text))?;
     let mut nodes = nodes::convert(conf.nodes, &mut findings)?;
     let gres_types = conf.cluster.get("GresTypes").unwrap_or_default().to_lowercase();
     if nodes.iter().any(|node| node.gpu_count > 0)
@@ -86,8 +107,9 @@ pub fn convert_site(files: SiteFiles<'_>, read: ReadFile<'_>) -> Result<Site, Fi
         findings.note("", "gres.conf was not read; the GPUs come from Gres in slurm.conf");
     }
     let partitions = partitions::select(conf.partitions, files.partitions, files.conf)?;
-    partitions::label(&partitions, &conf.node_sets, files.dump.is_some(), &mut nodes)?;
-    if files.dump.is_some() {
+    let has_tenants = files.dump.is_some() && files.accounts == AccountsAs::Tenants;
+    partitions::label(&partitions, &conf.node_sets, has_tenants, &mut nodes)?;
+    if has_tenants {
         for node in nodes.iter().filter(|node| {
             let mut keys = node.labels.keys();
             keys.any(|key| names::is_partition_label(key))
@@ -111,12 +133,25 @@ pub fn convert_site(files: SiteFiles<'_>, read: ReadFile<'_>) -> Result<Site, Fi
     fabric.check_limits().map_err(|error| file_error(files.conf, error))?;
     let partition_qos =
         partitions.iter().filter_map(|one| Some(one.get("QOS")?.to_lowercase())).collect();
-    let associations = Associations::take(&mut dump, &partition_qos, period, &mut findings)?;
+    let associations =
+        Associations::take(&mut dump, &partition_qos, (period, files.accounts), &mut findings)?;
     let mut queues =
         partitions::queues(partitions, defaults, (&dump, &associations), &mut findings)?;
-    let tenants =
-        accounts::convert((dump, &associations), defaults.policy(), &mut queues, &mut findings)?;
-    let all_limits = Vec::from_iter(queues.iter().map(|queue| &queue.limits));
+    let (mut tenants, mut converted) = Default::default();
+    match files.accounts {
+        AccountsAs::Teams => converted = teams::convert(dump, &associations, &mut findings)?,
+        AccountsAs::Tenants => {
+            tenants = accounts::convert(
+                (dump, &associations),
+                defaults.policy(),
+                &mut queues,
+                &mut findings,
+            )?;
+        }
+    }
+    let teams::Converted { teams, default_teams } = converted;
+    let holders = queues.iter().chain(teams.iter().map(|team| &team.account));
+    let all_limits = Vec::from_iter(holders.map(|holder| &holder.limits));
     let limit_notes =
         files.dump.map(|_| limits::differences(&conf.cluster, &all_limits)).unwrap_or_default();
     limit_notes.iter().for_each(|note| findings.note("", note));
@@ -125,5 +160,17 @@ pub fn convert_site(files: SiteFiles<'_>, read: ReadFile<'_>) -> Result<Site, Fi
         "users can raise their jobs' priority unless you set `rowen queue set --max-priority 50`",
     );
     let (notes, unsupported) = findings.into_lines();
-    Ok(Site { fabric, queues, tenants, notes, limit_notes, unsupported })
+    let needs_account =
+        limits::enforces(&conf.cluster, &["associations", "limits", "qos", "safe", "wckeys"]);
+    Ok(Site {
+        fabric,
+        queues,
+        teams,
+        default_teams,
+        needs_account,
+        tenants,
+        notes,
+        limit_notes,
+        unsupported,
+    })
 }

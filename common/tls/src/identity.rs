@@ -27,12 +27,21 @@ pub enum Role {
     Gateway,
     /// Schedules Kubernetes pods, as `rowen-kube` does.
     Kube,
+    /// Vouches for the Unix users of a login node.
+    Login,
 }
 
 impl Role {
     /// Every one.
-    pub const ALL: [Role; 6] =
-        [Role::Replica, Role::Agent, Role::Operator, Role::Tenant, Role::Gateway, Role::Kube];
+    pub const ALL: [Role; 7] = [
+        Role::Replica,
+        Role::Agent,
+        Role::Operator,
+        Role::Tenant,
+        Role::Gateway,
+        Role::Kube,
+        Role::Login,
+    ];
 
     /// The word used on the command line and in certificates.
     pub fn as_str(self) -> &'static str {
@@ -43,6 +52,7 @@ impl Role {
             Role::Tenant => "tenant",
             Role::Gateway => "gateway",
             Role::Kube => "kube",
+            Role::Login => "login",
         }
     }
 }
@@ -54,7 +64,7 @@ impl FromStr for Role {
         let named = Role::ALL.into_iter().find(|role| role.as_str() == text);
         named.with_context(|| {
             format!(
-                "role: {text:?} is not a role; choose replica, agent, gateway, kube, operator or tenant"
+                "role: {text:?} is not a role; choose replica, agent, gateway, kube, login, operator or tenant"
             )
         })
     }

@@ -17,6 +17,7 @@ mod issuers;
 mod join_token;
 mod key_dir;
 pub mod private;
+mod root_socket;
 mod unverified;
 mod validity;
 
@@ -30,6 +31,7 @@ pub use identity::{Certificate, Identity, Role};
 pub use issuers::{IssuerId, TrustedCa};
 pub use join_token::JoinToken;
 pub use key_dir::KeyDir;
+pub use root_socket::connect_to_root;
 pub use unverified::connect_unverified;
 pub use validity::keep_valid;
 

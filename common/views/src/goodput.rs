@@ -182,7 +182,7 @@ impl JobGoodputView {
 /// The usage, waiting time and goodput of jobs with GPUs.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct ReportView {
-    /// One row for each group, ordered by month, tenant, user and queue.
+    /// One row for each group, ordered by month, tenant, team, user and queue.
     pub rows: Vec<ReportRowView>,
     /// The sum of all rows.
     pub total: ReportRowView,
@@ -212,6 +212,10 @@ pub struct ReportRowView {
     /// The GPU time by outcome.
     #[serde(flatten)]
     pub sums: GoodputView,
+    /// The team, without the teams below it. Omitted unless the report is grouped by team.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "String")]
+    pub team: Option<String>,
 }
 
 impl ReportView {
@@ -222,6 +226,7 @@ impl ReportView {
             ReportRowView {
                 month: some_text(&row.month),
                 tenant: some_text(&row.tenant),
+                team: some_text(&row.team),
                 user: some_text(&row.user),
                 queue: some_text(&row.queue),
                 started_jobs: row.started_jobs,

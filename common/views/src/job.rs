@@ -72,7 +72,7 @@ pub struct JobView {
     pub user: Option<String>,
     /// The user who owns the job, regardless of the token or login that submitted it.
     pub person: Option<String>,
-    /// A tenant that the submitter named but does not belong to. It is only an accounting label.
+    /// A tenant that the submitter named but does not belong to. It is an accounting label, or the job's team.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "String")]
     pub account: Option<String>,
@@ -126,6 +126,10 @@ pub struct JobView {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "JobGoodputView")]
     pub goodput: Option<JobGoodputView>,
+    /// `TENANT/NUMBER`: how the job's tenant names it. Omitted for that tenant itself, and for a job without one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "String")]
+    pub tenant_job: Option<String>,
 }
 
 impl JobView {
@@ -173,6 +177,7 @@ impl JobView {
             user: some_text(&job.user),
             person: some_text(&job.person),
             account: some_text(&job.account),
+            tenant_job: some_text(&job.tenant_job),
             submitted_unix_ms: job.submitted_ms,
             queued_unix_ms: job.queued_ms.max(job.submitted_ms),
             held_unix_ms: some(job.held_ms),

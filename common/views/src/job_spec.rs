@@ -113,6 +113,10 @@ pub struct JobSpecView {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "OriginView")]
     pub origin: Option<OriginView>,
+    /// The team that is charged. Omitted for a job without one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "String")]
+    pub team: Option<String>,
 }
 
 /// The job that a spec belongs to.
@@ -131,6 +135,7 @@ impl JobSpecView {
         let JobSpec {
             name,
             tenant,
+            team,
             queue,
             priority,
             workers,
@@ -201,7 +206,8 @@ impl JobSpecView {
         JobSpecView {
             name: name.clone(),
             tenant: tenant.clone(),
-            queue: queue.clone(),
+            queue: if queue.is_empty() { "default".to_owned() } else { queue.clone() },
+            team: some_text(team),
             priority: *priority,
             workers: spec
                 .total(|_| 1)

@@ -47,6 +47,7 @@ mod reason;
 mod slurm_import;
 mod status;
 mod step;
+mod team;
 mod whatif;
 pub mod words;
 
@@ -76,6 +77,7 @@ pub use reason::*;
 pub use slurm_import::*;
 pub use status::*;
 pub use step::*;
+pub use team::*;
 pub use whatif::*;
 
 /// Converts the protocol's `0` for an absent number to `None`.

@@ -83,6 +83,8 @@ pub struct LimitListView {
     pub limits: Vec<LimitUsageView>,
     /// The Raft log index of the state that was read.
     pub index: u64,
+    /// The same rows for teams, whose limits apply in every queue.
+    pub team_limits: Vec<LimitUsageView>,
 }
 
 impl LimitListView {
@@ -91,15 +93,21 @@ impl LimitListView {
         LimitListView {
             limits: list.limits.iter().map(LimitUsageView::new).collect(),
             index: list.index,
+            team_limits: list.team_limits.iter().map(LimitUsageView::new).collect(),
         }
+    }
+
+    /// The rows of the teams, and then those of the queues.
+    pub fn rows(&self) -> impl Iterator<Item = &LimitUsageView> {
+        self.team_limits.iter().chain(&self.limits)
     }
 }
 
-/// The limits of one user in a queue, or of all users together. A limit is null if there is none. The usage is null if
+/// The limits of one user in a queue or a team, or of all users together. A limit is null if there is none. The usage is null if
 /// it includes other tenants than the caller's.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct LimitUsageView {
-    /// The queue that has the limits.
+    /// The queue that has the limits. Empty for a team's.
     pub queue: String,
     /// The user. Null for all users together.
     pub user: Option<String>,
@@ -121,6 +129,10 @@ pub struct LimitUsageView {
     pub max_job_nodes: Option<u64>,
     /// The GPU-hour budget.
     pub budget: Option<GpuBudgetView>,
+    /// The team that has the limits. Omitted for a queue's.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "String")]
+    pub team: Option<String>,
 }
 
 /// A GPU-hour budget in its current period.
@@ -147,7 +159,7 @@ pub struct GpuBudgetView {
 }
 
 impl LimitUsageView {
-    fn new(row: &LimitUsage) -> LimitUsageView {
+    pub(crate) fn new(row: &LimitUsage) -> LimitUsageView {
         let (limits, counts) = (&row.limits, row.counts);
         let budget = row.budget.zip(named(limits, "budget")).map(|(left, limit)| GpuBudgetView {
             gpu_ms: limit.most.unwrap_or(0),
@@ -172,7 +184,13 @@ impl LimitUsageView {
             max_job_gpus: most(limits, "job-gpus"),
             max_job_nodes: most(limits, "job-nodes"),
             budget,
+            team: some_text(&row.team),
         }
+    }
+
+    /// The queue's name, or `team NAME`.
+    pub fn holder(&self) -> String {
+        self.team.as_ref().map_or_else(|| self.queue.clone(), |team| format!("team {team}"))
     }
 
     /// The GPUs, running jobs and submitted jobs, each as `3/4`, or as `-` without a limit.
@@ -199,8 +217,9 @@ impl LimitUsageView {
         let reset =
             budget.reset_ms.map(|ms| format!(" until {}", words::minute(ms))).unwrap_or_default();
         Some(format!(
-            "{whose} in queue {} has {} left{reset}",
-            self.queue,
+            "{whose} in {}{} has {} left{reset}",
+            if self.team.is_none() { "queue " } else { "" },
+            self.holder(),
             words::gpu_hours(budget.left_gpu_ms)
         ))
     }

@@ -94,6 +94,8 @@ pub struct QueueView {
     pub limits: QueueLimitsView,
     /// The users who use the queue's GPUs now or used them recently.
     pub users: Vec<QueueUserView>,
+    /// The only users, groups (`@NAME`) and teams (`team:NAME`) whose jobs it accepts. If empty, it accepts everybody's.
+    pub members: Vec<String>,
 }
 
 impl QueueView {
@@ -108,6 +110,7 @@ impl QueueView {
         });
         QueueView {
             name: spec.name,
+            members: spec.members.unwrap_or_default().names,
             parent: some_text(&spec.parent),
             tenant: some_text(&spec.tenant),
             nodes: spec.labels.iter().map(label).collect(),

@@ -177,5 +177,6 @@ fn job(
         shape: Default::default(),
         control: Box::default(),
         account: None.into(),
+        team: None.into(),
     }
 }

@@ -44,7 +44,7 @@ pub(crate) enum Right {
 /// What [`Book::admit`] checks, in this order.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Check {
-    /// Budgets, the size of a job, and its user's running jobs.
+    /// Budgets, the size of a job, and the running jobs of its user and team.
     Allowances,
     /// The same, but a budget must be exceeded, and must allow that.
     Borrowing,
@@ -189,7 +189,7 @@ impl<'a> Book<'a> {
         why.filter(|_| self.allowances.takes_slot(demand))
     }
 
-    /// The limit of the user, or else of the innermost queue, that a demand would exceed.
+    /// The limit of the user, or else of a team, or else of the innermost queue, that a demand would exceed.
     fn over_limit(&self, demand: &Demand<'_>, back: &GivenBack) -> Option<Why> {
         let (account, more_gpus) = (&demand.account, demand.gpus);
         let of_user = account.line.iter().take_while(|_| more_gpus > 0).find_map(|queue| {
@@ -198,7 +198,8 @@ impl<'a> Book<'a> {
             Some(Why::OverUserLimit { queue: queue.id, limit_gpus, more_gpus })
         });
         of_user.or_else(|| {
-            account.line.iter().find_map(|queue| {
+            let (queues, teams) = account.line.split_at(account.queues().len());
+            teams.iter().chain(queues).find_map(|queue| {
                 let back =
                     |model: &str| back.get(&queue.id).map_or(0, |gpus| of_model(gpus, model));
                 let change = |model: &str| self.given(queue, model) as i64 - back(model) as i64;

@@ -1,6 +1,6 @@
 //! Applies the limits on the number, size and GPU-hours of jobs during one planning cycle.
 //!
-//! A job that exceeds a size limit, a budget or its user's limit on running jobs is not eligible, so it reserves nothing
+//! A job that exceeds a size limit, a budget or its user's or team's limit on running jobs is not eligible, so it reserves nothing
 //! and delays no other job. An eligible job *claims* its part of these limits as soon as it starts or has a backfill
 //! reservation. If a later job could use that part in the meantime, the earlier one would lose its reservation.
 //!
@@ -124,7 +124,7 @@ impl<'a> Allowances<'a> {
         account: &Account<'_>,
     ) -> impl Iterator<Item = (Excess, i64)> {
         account.allowances.iter().filter_map(|one| {
-            let most = one.most_running.filter(|_| !one.is_of_user())?;
+            let most = one.most_running.filter(|_| !is_private(one))?;
             let unused = most as i64 - (one.running + self.claims(one).started) as i64;
             Some((one.over_running(most)?, unused))
         })
@@ -150,6 +150,11 @@ impl<'a> Allowances<'a> {
     }
 }
 
+/// Whether only one user or team waits for a limit on running jobs.
+fn is_private(one: &Allowance) -> bool {
+    one.is_of_user() || one.is_of_team
+}
+
 /// The first limit that `need` exceeds, and the waiting job whose claim is the cause.
 fn excess(
     all: &[Allowance],
@@ -164,7 +169,7 @@ fn excess(
             if let Some(excess) = one.over_size(spec, need.gpus) {
                 return Some((excess, None));
             }
-            if one.is_of_user()
+            if is_private(one)
                 && let Some(excess) = one.over_running(claims.jobs.max(claims.started))
             {
                 let is_claimed = one.over_running(claims.started).is_none();

@@ -3,7 +3,10 @@
 
 use std::ops::Range;
 
-use rowen_state::{model::JobId, scheduler::index::End};
+use rowen_state::{
+    model::JobId,
+    scheduler::{index::End, limits::holders},
+};
 use rowen_topology::NodePos;
 
 use super::{
@@ -15,7 +18,7 @@ use crate::{grant::NEVER, timeline::periods::UNKNOWN};
 impl Book<'_> {
     fn has_limits(&self) -> bool {
         *self.reservations.has_limits.get_or_init(|| {
-            self.view.queues().values().any(|queue| {
+            holders::all(self.view).any(|queue| {
                 let spec = &queue.spec;
                 spec.user_limit_gpus.or(spec.lend_gpus).is_some()
                     || !spec.limits.is_empty()
@@ -67,7 +70,7 @@ impl Book<'_> {
             return Vec::new();
         }
         let own = self.guarantees(demand).first().map(|(queue, _)| *queue);
-        let line = &demand.account.line;
+        let line = demand.account.queues();
         let inner = line.iter().position(|queue| Some(queue.id) == own);
         let quotas = line[..inner.map_or(line.len(), |at| at + 1)].iter().flat_map(|queue| {
             let models = queue.spec.quotas().filter(|(model, _)| demand.gpus_of(model) > 0);
@@ -110,19 +113,19 @@ impl Book<'_> {
         })
     }
 
-    /// Whether the limit for the job's user, or a reservation against it, keeps the job from starting now.
-    pub(crate) fn waits_for_user(&self, demand: &Demand<'_>) -> bool {
-        !self.has_room(demand, |limit| matches!(limit, Limit::User(..)))
+    /// Whether a limit of the job's user or team, or a reservation against one, keeps the job from starting now. Other
+    /// users or teams of its queue do not wait for such a limit.
+    pub(crate) fn waits_for_own_limit(&self, demand: &Demand<'_>) -> bool {
+        !self.has_room(demand, |limit| limit.is_own(&demand.account))
     }
 
-    /// Whether an earlier job of the same user already has a reservation against the user's limit.
-    pub(crate) fn user_has_reservation(&self, demand: &Demand<'_>) -> bool {
-        let mut limits = demand
-            .account
-            .line
-            .iter()
-            .map(|queue| Limit::User(queue.id, demand.account.user.clone()));
-        limits.any(|limit| self.reservations.by_limit.contains_key(&limit))
+    /// Whether an earlier job already has a reservation against a limit of the user, or against a limit of the team for
+    /// which this job waits.
+    pub(crate) fn has_own_reservation(&self, demand: &Demand<'_>) -> bool {
+        let (account, reserved) = (&demand.account, &self.reservations.by_limit);
+        let mut of_user = account.line.iter().map(|one| Limit::User(one.id, account.user.clone()));
+        of_user.any(|limit| reserved.contains_key(&limit))
+            || !self.has_room(demand, |limit| limit.is_own(account) && reserved.contains_key(limit))
     }
 
     /// Whether a demand has more GPUs than one of its limits allows in total.

@@ -4,21 +4,33 @@ use std::{cell::RefCell, collections::BTreeMap, rc::Rc, sync::Arc};
 
 use rowen_state::{
     Cluster,
-    model::JobId,
+    model::{JobId, QueueId},
     scheduler::{
         jobs::JobSpec,
-        limits::Allowance,
+        limits::{Allowance, holders},
         queues::{ModelGpus, Queue, of_model},
     },
 };
 
-/// Everything that has limits for the jobs of one user in one queue.
+/// Everything that has limits for the jobs of one user in one queue and team.
 #[derive(Default)]
 pub(crate) struct Account<'a> {
-    /// The queue and its ancestors.
+    /// The queue and its ancestors, and then the accounts of the team and of its ancestors.
     pub(super) line: Vec<&'a Queue>,
+    /// Where the teams begin in `line`.
+    teams_from: usize,
     pub(super) user: String,
     pub(super) allowances: Vec<Allowance>,
+}
+
+impl<'a> Account<'a> {
+    pub(super) fn queues(&self) -> &[&'a Queue] {
+        &self.line[..self.teams_from]
+    }
+
+    pub(super) fn has_team(&self, id: QueueId) -> bool {
+        self.line[self.teams_from..].iter().any(|team| team.id == id)
+    }
 }
 
 /// The accounts that a cycle has looked up. Clones share them.
@@ -35,8 +47,11 @@ impl<'a> Accounts<'a> {
             return self.unlimited.clone();
         }
         let new = || {
-            let (line, user) = (view.queue_line(&spec.queue), spec.counted_user().into_owned());
-            Rc::new(Account { line, user, allowances: Allowance::all_for(view, spec) })
+            let line = holders::of_job(view, spec);
+            let teams_from = line.partition_point(|one| view.queues().contains(one.id));
+            let user = spec.counted_user().into_owned();
+            let allowances = Allowance::among(view, &line, &user);
+            Rc::new(Account { line, teams_from, user, allowances })
         };
         self.known.borrow_mut().entry(Allowance::key_for(spec)).or_insert_with(new).clone()
     }

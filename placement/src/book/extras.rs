@@ -1,4 +1,4 @@
-//! Applies the queues' limits to extra replicas, whose GPUs count only here and in fair share.
+//! Applies the limits of queues and teams to extra replicas, whose GPUs count only here and in fair share.
 
 use std::collections::BTreeMap;
 
@@ -7,6 +7,7 @@ use rowen_state::{
     model::QueueId,
     scheduler::{
         jobs::JobSpec,
+        limits::holders,
         queues::{ModelGpus, of_model},
     },
 };
@@ -19,7 +20,7 @@ pub(crate) struct Leaving(BTreeMap<QueueId, (ModelGpus, BTreeMap<String, u64>)>)
 
 impl Leaving {
     pub(crate) fn add(&mut self, view: &Cluster, spec: &JobSpec, gpus: &ModelGpus) {
-        for queue in view.queue_line(&spec.queue) {
+        for queue in holders::of_job(view, spec) {
             let (all, users) = self.0.entry(queue.id).or_default();
             gpus.iter().for_each(|(model, count)| *all.entry(model.clone()).or_default() += count);
             *users.entry(spec.counted_user().into_owned()).or_default() += of_model(gpus, "");
@@ -52,7 +53,7 @@ impl Book<'_> {
         new: &ModelGpus,
         leaving: &Leaving,
     ) -> Option<u64> {
-        self.view.queue_line(&spec.queue).into_iter().find_map(|queue| {
+        holders::of_job(self.view, spec).into_iter().find_map(|queue| {
             let gone = leaving.0.get(&queue.id);
             let more = |model: &str| {
                 (self.given(queue, model) + of_model(new, model)) as i64

@@ -42,7 +42,7 @@ impl Book<'_> {
     /// The guarantees that cover a demand. Each is the innermost such queue, and the GPU model to which the
     /// job must keep in order to claim it.
     pub(crate) fn guarantees(&self, demand: &Demand<'_>) -> Vec<(QueueId, Option<ModelId>)> {
-        let (line, spec, gpus) = (&demand.account.line, demand.spec, demand.gpus);
+        let (line, spec, gpus) = (demand.account.queues(), demand.spec, demand.gpus);
         if planted(Bug::GuaranteeIgnored) {
             return Vec::new();
         }

@@ -33,7 +33,7 @@ impl Book<'_> {
     pub(super) fn not_lent(&self, demand: &Demand<'_>) -> Option<(u64, u64, QueueId)> {
         let any = || self.view.queues().values().any(|queue| queue.spec.lend_gpus.is_some());
         (demand.gpus > 0 && *self.limits_lending.get_or_init(any)).then_some(())?;
-        let (line, spec) = (&demand.account.line, demand.spec);
+        let (line, spec) = (demand.account.queues(), demand.spec);
         let kept = self.view.queues().values().filter_map(|queue| {
             let kept = queue.spec.quota.guarantee_gpus.saturating_sub(queue.spec.lend_gpus?);
             let awaited = self.awaited.get(&queue.id).copied().unwrap_or(0);

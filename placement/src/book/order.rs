@@ -1,14 +1,10 @@
 //! The scheduling order, as specified in docs/concepts/scheduling.md.
 //!
 //! Without queues, jobs are ordered by priority and age. Otherwise, queues are ordered by [`Turn`] and then by fair
-//! share at each level of the queue tree. Within a queue, jobs are ordered by priority, then by the user's recent
-//! usage, then by age. A queue with the order `shortest` sorts by priority and then by remaining GPU time.
+//! share at each level of the queue tree. Within a queue, jobs are ordered by priority, and then take [`Turns`] by team
+//! and user. A queue with the order `shortest` sorts by priority and then by remaining GPU time.
 
-use std::{
-    borrow::Cow,
-    cmp::Reverse,
-    collections::{BTreeMap, BinaryHeap},
-};
+use std::{cmp::Reverse, collections::BTreeMap};
 
 use rowen_planted::{Bug, planted};
 use rowen_state::{
@@ -20,7 +16,10 @@ use rowen_state::{
     },
 };
 
-use super::{Book, GIVEN_MS};
+use super::{
+    Book,
+    turns::{Newcomer, Turns},
+};
 use crate::remaining::Remaining;
 
 /// The groups in which queues are served.
@@ -59,23 +58,10 @@ struct Lane<'a> {
     line: Vec<Level<'a>>,
     /// Queues right below the last of them.
     below: Vec<Level<'a>>,
-    /// The users, who take turns. If the shortest jobs run first, all jobs are in one entry.
-    users: Vec<User<'a>>,
-    /// The users who have jobs left, each with a rank that it once had. A rank never falls during a cycle.
-    turns: BinaryHeap<Reverse<(Rank, usize)>>,
-    /// The user and the priority of a job that has not been submitted. The order ends at its turn.
-    newcomer: Option<(User<'a>, u32)>,
-}
-
-/// The priority of a user's next job, the user's recent usage, and the job's age. The lowest rank goes first.
-type Rank = (Reverse<u32>, u128, JobId);
-
-/// One user's waiting jobs and recent usage in a queue.
-struct User<'a> {
-    name: Cow<'a, str>,
-    spent_gpu_ms: u64,
-    /// In reverse order.
-    jobs: Vec<&'a Job>,
+    /// If the shortest jobs run first, all jobs have one turn.
+    turns: Turns<'a>,
+    /// A job that has not been submitted. The order ends at its turn.
+    newcomer: Option<Newcomer<'a>>,
 }
 
 impl<'a> Order<'a> {
@@ -105,7 +91,9 @@ impl<'a> Order<'a> {
         for job in jobs {
             by_queue.entry(&job.spec.queue).or_default().push(job);
         }
-        let lanes = by_queue.into_iter().map(|(name, jobs)| Lane::new(view, remaining, name, jobs));
+        let below = children(view);
+        let lanes =
+            by_queue.into_iter().map(|(name, jobs)| Lane::new(view, remaining, &below, name, jobs));
         let mut lanes: Vec<Lane<'a>> = lanes.collect();
         // Ties go to the oldest queue.
         if !planted(Bug::QueuesByName) {
@@ -126,11 +114,13 @@ impl<'a> Order<'a> {
         {
             let at = lanes.partition_point(|lane| lane.queue_id() < Some(queue.id));
             if lanes.get(at).is_none_or(|lane| lane.name != spec.queue) {
-                lanes.insert(at, Lane::new(view, remaining, &queue.spec.name, Vec::new()));
+                lanes.insert(
+                    at,
+                    Lane::new(view, remaining, &children(view), &queue.spec.name, Vec::new()),
+                );
             }
-            let is_shortest = remaining.count_in(&spec.queue);
-            let name = if is_shortest { String::new() } else { spec.counted_user().into_owned() };
-            lanes[at].newcomer = Some((User::new(view, Some(queue), name.into()), spec.priority));
+            let owner = Some(spec).filter(|_| !remaining.count_in(&spec.queue));
+            lanes[at].newcomer = Some(Newcomer::new(view, queue, owner, spec.priority));
         }
         self
     }
@@ -145,9 +135,20 @@ impl<'a> Order<'a> {
     /// Skips the remaining jobs in the queue of the job that was returned last.
     pub(crate) fn skip_queue(&mut self) {
         if let Order::Fair(Fair { lanes, turn: Some((at, _)) }) = self {
-            lanes[*at].turns.clear();
+            lanes[*at].turns = Turns::default();
         }
     }
+}
+
+/// The queues right below each queue.
+type Children<'a> = BTreeMap<&'a str, Vec<&'a Queue>>;
+
+fn children(view: &Cluster) -> Children<'_> {
+    let mut all = Children::new();
+    for queue in view.queues().values() {
+        queue.spec.parent.iter().for_each(|parent| all.entry(parent).or_default().push(queue));
+    }
+    all
 }
 
 impl<'a> Fair<'a> {
@@ -166,17 +167,11 @@ impl<'a> Fair<'a> {
     }
 }
 
-impl<'a> User<'a> {
-    fn new(view: &Cluster, queue: Option<&Queue>, name: Cow<'a, str>) -> Self {
-        let spent_gpu_ms = queue.map_or(0, |queue| queue.user(&name).spent_at(view.now_ms()));
-        User { name, spent_gpu_ms, jobs: Vec::new() }
-    }
-}
-
 impl<'a> Lane<'a> {
     fn new(
         view: &'a Cluster,
         remaining: &Remaining<'_>,
+        below: &Children<'a>,
         name: &'a str,
         mut jobs: Vec<&'a Job>,
     ) -> Self {
@@ -187,29 +182,11 @@ impl<'a> Lane<'a> {
             });
         }
         let queue = view.queue_named(name);
-        let mut users: BTreeMap<Cow<'a, str>, User<'a>> = BTreeMap::new();
-        for job in jobs.into_iter().rev() {
-            let name = if shortest { "".into() } else { job.spec.counted_user() };
-            users
-                .entry(name.clone())
-                .or_insert_with(|| User::new(view, queue, name))
-                .jobs
-                .push(job);
-        }
+        let turns = if shortest { Turns::in_order(jobs) } else { Turns::new(view, queue, jobs) };
         let level = |queue: &'a Queue| Level { queue, spent_gpu_ms: queue.spent_at(view.now_ms()) };
         let line = view.queue_line(name).into_iter().rev().map(level).collect();
-        let below =
-            view.queues().values().filter(|queue| queue.spec.parent.as_deref() == Some(name));
-        let turns =
-            (0..users.len()).map(|at| Reverse(((Reverse(u32::MAX), 0, JobId(0)), at))).collect();
-        Lane {
-            name,
-            line,
-            below: below.map(level).collect(),
-            users: users.into_values().collect(),
-            turns,
-            newcomer: None,
-        }
+        let below = below.get(name).into_iter().flatten().copied().map(level).collect();
+        Lane { name, line, below, turns, newcomer: None }
     }
 
     fn queue_id(&self) -> Option<QueueId> {
@@ -227,10 +204,8 @@ impl<'a> Lane<'a> {
         let Some(own) = self.line.last() else {
             return (turn, vec![(true, u128::MAX)]); // Its jobs were submitted before there were queues.
         };
-        let had = |Level { queue, spent_gpu_ms }: &Level<'_>| {
-            let host_ms = book.host_ms.get(&queue.id).map_or(0, |(all, _)| *all);
-            u128::from(*spent_gpu_ms) + u128::from(book.given(queue, "")) * GIVEN_MS + host_ms
-        };
+        let had =
+            |level: &Level<'_>| u128::from(level.spent_gpu_ms) + book.added_gpu_ms(level.queue);
         let level = |level: &Level<'_>| {
             (!is_owed(level.queue), had(level) / u128::from(level.queue.spec.weight))
         };
@@ -247,39 +222,7 @@ impl<'a> Lane<'a> {
         self.turns.is_empty() && self.newcomer.is_none()
     }
 
-    /// The job with the highest priority. Ties go to the user with the lowest recent usage.
     fn next(&mut self, book: &Book<'_>) -> Option<&'a Job> {
-        let own = self.line.last().map(|level| level.queue);
-        let had = |user: &User<'_>| {
-            let new_ms = own.map_or(0, |queue| {
-                let host_ms =
-                    book.host_ms.get(&queue.id).and_then(|(_, users)| users.get(&*user.name));
-                u128::from(book.given_to(queue, &user.name)) * GIVEN_MS + host_ms.unwrap_or(&0)
-            });
-            u128::from(user.spent_gpu_ms) + new_ms
-        };
-        let rank = |user: &User<'_>| {
-            let first = user.jobs.last()?;
-            Some((Reverse(first.spec.priority), had(user), first.turn()))
-        };
-        while self.turns.len() > 1 {
-            let mut first = self.turns.peek_mut()?;
-            let Reverse((known, at)) = *first;
-            match rank(&self.users[at])? {
-                new if new == known => break,
-                new => *first = Reverse((new, at)),
-            }
-        }
-        let Reverse((_, at)) = *self.turns.peek()?;
-        if let Some((user, priority)) = &self.newcomer
-            && (Reverse(*priority), had(user), JobId(u64::MAX)) < rank(&self.users[at])?
-        {
-            return None;
-        }
-        let jobs = &mut self.users[at].jobs;
-        if jobs.len() == 1 {
-            self.turns.pop();
-        }
-        jobs.pop()
+        self.turns.pop(book, self.newcomer.as_ref())
     }
 }

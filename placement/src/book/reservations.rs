@@ -20,9 +20,9 @@ pub(super) enum Limit {
     /// A queue's guarantee for one GPU model, or for all models if the name is empty. [`Reservations::has_guarantees`] needs
     /// it to sort first.
     Guarantee(QueueId, String),
-    /// A queue's limit for one GPU model, or for all models if the name is empty.
+    /// A queue's or a team's limit for one GPU model, or for all models if the name is empty.
     Model(QueueId, String),
-    /// A queue's limit for one user.
+    /// A queue's or a team's limit for one user.
     User(QueueId, String),
     /// The idle GPUs, without those that queues do not lend.
     Lent,
@@ -31,6 +31,15 @@ pub(super) enum Limit {
 }
 
 impl Limit {
+    /// Whether it belongs to the account's user or to one of its teams.
+    pub(super) fn is_own(&self, account: &Account<'_>) -> bool {
+        match self {
+            Limit::User(..) => true,
+            Limit::Model(holder, _) => account.has_team(*holder),
+            Limit::Guarantee(..) | Limit::Lent | Limit::Jobs(_) => false,
+        }
+    }
+
     pub(super) fn is_of_model(&self, model: &str) -> bool {
         matches!(self, Limit::Model(_, own) if own == model)
     }

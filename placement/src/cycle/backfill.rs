@@ -35,12 +35,15 @@ impl Cycle<'_> {
     pub(super) fn reserve_start(&mut self, candidate: &Candidate<'_>, why: &Why) -> Start {
         let (ledger, spec, gpus) = (&self.ledger, candidate.spec, candidate.least_gpus());
         let demand = ledger.book.least(candidate);
-        // A user who is at the limit gets one reservation, so that the user's other jobs do not use up the queue's.
-        let waits_for_user = matches!(why, Why::OverUserLimit { .. } | Why::LimitReserved(_))
-            && ledger.book.waits_for_user(&demand);
+        // A user or a team that is at its limit gets one reservation, so that its other jobs do not use up the queue's.
+        let may_be_own = match why {
+            Why::OverLimit { queue, .. } => !ledger.view.queues().contains(*queue),
+            why => matches!(why, Why::OverUserLimit { .. } | Why::LimitReserved(_)),
+        };
+        let waits_for_own = may_be_own && ledger.book.waits_for_own_limit(&demand);
         if reason::is_never(why)
             || !backfill::may_reserve(ledger, candidate)
-            || (waits_for_user && ledger.book.user_has_reservation(&demand))
+            || (waits_for_own && ledger.book.has_own_reservation(&demand))
             || matches!(why, Why::AtLimit { excess, .. } if excess.is_final())
             || ledger.book.can_never_allow(&demand)
         {
@@ -56,7 +59,7 @@ impl Cycle<'_> {
             backfill::plan_start(ledger, &mut self.trial, candidate, (from_ms, opens_ms), among)
         } else {
             // No nodes are booked, because the jobs that return GPUs to the limit also leave their nodes.
-            let is_kept = (waits_for_user || !ledger.bookings.has_unknown_start(candidate))
+            let is_kept = (waits_for_own || !ledger.bookings.has_unknown_start(candidate))
                 && request::never(&mut self.trial.draft, candidate).is_none();
             is_kept.then_some(Planned { start: Start::Kept, reserved: Reserved::Nothing })
         };
@@ -68,7 +71,7 @@ impl Cycle<'_> {
             _ => UNKNOWN,
         };
         self.ledger.book.reserve(&demand, start_ms, start_ms);
-        self.record_reservation(candidate, planned, !waits_for_user);
+        self.record_reservation(candidate, planned, !waits_for_own);
         start
     }
 

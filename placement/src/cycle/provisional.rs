@@ -10,6 +10,8 @@ use rowen_state::{
     },
 };
 
+use rowen_state::scheduler::limits::holders;
+
 use super::{Cycle, Verdict};
 use crate::{
     ask::Candidate,
@@ -55,7 +57,7 @@ impl<'a> Cycle<'a> {
         let (view, spec) = (self.ledger.view, job.spec);
         let is_own = |other: &Job| {
             other.spec.counted_user() == spec.counted_user()
-                && view.queue_line(&other.spec.queue).iter().any(|one| one.id == queue)
+                && holders::of_job(view, &other.spec).iter().any(|one| one.id == queue)
                 && other.runs_over_budget(view)
         };
         let stopping = view.stopping().filter_map(|one| view.jobs().get(one.owner.job()?));

@@ -26,6 +26,8 @@ pub(crate) use self::{
     gang::Gang,
     search::{Pass, Search},
 };
+use rowen_state::scheduler::teams::Teams;
+
 use crate::{
     ask::{Ask, Candidate, Model},
     book::Demand,
@@ -42,14 +44,15 @@ const SEARCHES: u32 = 64;
 
 /// A waiting gang's queue, if the cluster has queues, and whether the gang is billed by the GPU-hour.
 type Rank = (Option<QueueId>, bool);
+/// The team of a gang that is at a limit, and the number of reservations that it must leave intact.
+type AtLimit = (Option<QueueId>, usize);
 
 /// The results of the cycle's earlier searches.
 #[derive(Default)]
 pub(crate) struct Searches<'a> {
     count: u32,
-    /// Requests for which a queue has too few eligible victims. Its later gangs have no more. At a limit, the key includes
-    /// the number of reservations that the gang must leave intact.
-    failed: BTreeSet<(Rank, Ask, Option<usize>)>,
+    /// Requests for which a queue has too few eligible victims. Its later gangs have no more.
+    failed: BTreeSet<(Rank, Ask, Option<AtLimit>)>,
     /// Queues without any eligible victim, each with the guarantee that it claims.
     no_victims: BTreeSet<(Rank, Option<QueueId>)>,
     /// Running gangs by queue, computed for the first search.
@@ -89,7 +92,9 @@ pub(crate) fn reclaim<'a>(
     let is_borrowed = at_limit.is_some() && ledger.has_attempts_over_budget();
     let preempts = outranks_hourly || queue.is_some_and(|queue| queue.spec.preempts) || is_borrowed;
     let guarantees = ledger.book.guarantees(&demand);
-    let reservations = || at_limit.map(|demand| ledger.book.reservations_met(demand));
+    let team =
+        || spec.team.as_ref().and_then(|name| Teams::of(view).named(name)).map(|team| team.id);
+    let reservations = || at_limit.map(|demand| (team(), ledger.book.reservations_met(demand)));
     let unclaimed = guarantees.iter().all(|(_, model)| model.is_some()).then_some((None, None));
     let claims = guarantees.into_iter().map(|(queue, model)| (Some(queue), model)).chain(unclaimed);
     let mut later = None;

@@ -388,6 +388,7 @@ pub(crate) fn gang(workers: u32, gpus: u32, required: Option<Level>) -> JobSpec 
         shape: Default::default(),
         control: Box::default(),
         account: None.into(),
+        team: None.into(),
     }
 }
 

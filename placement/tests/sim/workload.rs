@@ -171,6 +171,7 @@ impl Workload {
             shape: Default::default(),
             control: Box::default(),
             account: None.into(),
+            team: None.into(),
         };
         if self.is_uniform {
             (spec.workers, spec.time_limit_ms) = (1, Some(12 * MINUTE_MS));

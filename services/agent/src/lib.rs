@@ -14,6 +14,9 @@ mod logs;
 pub mod stream;
 pub mod wire;
 
+// The service of a login node, which shares the relay of tasks.
+pub mod login;
+
 // Communication with other agents.
 mod witnesses;
 

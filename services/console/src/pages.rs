@@ -20,6 +20,7 @@ mod lease;
 mod limits;
 pub(crate) mod logs;
 mod market;
+mod members;
 mod model;
 mod models;
 mod node;
@@ -35,7 +36,8 @@ mod replicas;
 mod reservations;
 mod runbook;
 mod submit;
-mod team;
+mod team_form;
+mod teams;
 mod timeline;
 mod tokens;
 mod usage;
@@ -55,7 +57,7 @@ pub(crate) struct Section {
     rights: &'static [&'static str],
 }
 
-pub(crate) const SECTIONS: [Section; 13] = [
+pub(crate) const SECTIONS: [Section; 14] = [
     Section { name: "Overview", paths: &["", "runbooks"], rights: &["read-usage"] },
     Section { name: "Fleet", paths: &["fleet", "nodes"], rights: &["read-cluster"] },
     Section {
@@ -65,6 +67,7 @@ pub(crate) const SECTIONS: [Section; 13] = [
     },
     Section { name: "Jobs", paths: &["jobs", "submit", "idle"], rights: &["read-jobs"] },
     Section { name: "Queues", paths: &["queues", "new-queue"], rights: &["read-usage"] },
+    Section { name: "Teams", paths: &["teams", "new-team"], rights: &["read-usage"] },
     Section {
         name: "Timeline",
         paths: &["timeline", "reservations", "new-reservation"],
@@ -90,7 +93,7 @@ pub(crate) const SECTIONS: [Section; 13] = [
         paths: &["market", "quote", "leases", "invoice", "prices", "buyers", "new-buyer"],
         rights: &["read-market"],
     },
-    Section { name: "Team", paths: &["team"], rights: &["read-market"] },
+    Section { name: "Members", paths: &["members"], rights: &["read-market"] },
     Section { name: "Earnings", paths: &["earnings"], rights: &["read-market"] },
     Section { name: "Activity", paths: &["activity"], rights: &["read-audit"] },
     Section {
@@ -103,12 +106,12 @@ pub(crate) const SECTIONS: [Section; 13] = [
 impl Section {
     pub(crate) fn is_open_to(&self, visit: &Visit) -> bool {
         self.rights.iter().any(|right| visit.may(right))
-            && (self.name != "Earnings" || visit.who.tenant.is_empty())
+            && (!["Earnings", "Teams"].contains(&self.name) || visit.who.tenant.is_empty())
     }
 
-    /// The seller reaches a team from its buyer's page.
+    /// The seller reaches the members from its buyer's page.
     pub(crate) fn is_listed_for(&self, visit: &Visit) -> bool {
-        self.is_open_to(visit) && (self.name != "Team" || !visit.who.tenant.is_empty())
+        self.is_open_to(visit) && (self.name != "Members" || !visit.who.tenant.is_empty())
     }
 }
 
@@ -125,7 +128,7 @@ pub(crate) async fn serve(visit: &Visit) -> Result<Reply> {
         let home = SECTIONS
             .iter()
             .rev()
-            .filter(|one| !["Timeline", "Usage", "Team"].contains(&one.name))
+            .filter(|one| !["Teams", "Timeline", "Usage", "Members"].contains(&one.name))
             .find(|one| one.is_open_to(visit));
         let message = format!(
             "your role does not include the {} page; ask an operator for access",
@@ -161,7 +164,7 @@ fn page<'a>(visit: &'a Visit, segments: &[&'a str]) -> Handler<'a> {
             return Some(("", jobs::open_task(visit).boxed()));
         }
         ["jobs", id, "log"] => return Some(("", logs::whole(visit, id).boxed())),
-        ["team"] => return Some(("", team::own(visit).boxed())),
+        ["members"] => return Some(("", members::own(visit).boxed())),
         ["invoice", "file"] => return Some(("", invoice::download(visit).boxed())),
         ["usage", "file"] => return Some(("", usage::download(visit).boxed())),
         ["nodes"] => return Some(("", node::open(visit).boxed())),
@@ -180,6 +183,8 @@ fn page<'a>(visit: &'a Visit, segments: &[&'a str]) -> Handler<'a> {
         ["idle"] => ("", gpus::idle_jobs(visit).boxed()),
         ["submit"] => ("submit-jobs", submit::show(visit).boxed()),
         ["queues"] => ("", queues::show(visit).boxed()),
+        ["teams"] => ("", teams::list(visit).boxed()),
+        ["teams", name] => ("", teams::show(visit, name).boxed()),
         ["timeline"] => ("", timeline::show(visit).boxed()),
         ["reservations"] => ("", reservations::list(visit).boxed()),
         ["models"] => ("", models::show(visit).boxed()),
@@ -194,7 +199,7 @@ fn page<'a>(visit: &'a Visit, segments: &[&'a str]) -> Handler<'a> {
         ["invoice"] => ("", invoice::show(visit).boxed()),
         ["prices"] => ("", prices::list(visit).boxed()),
         ["buyers", name] => ("", buyers::show(visit, name).boxed()),
-        ["team", tenant] => ("", team::show(visit, tenant).boxed()),
+        ["members", tenant] => ("", members::show(visit, tenant).boxed()),
         ["earnings"] => ("", earnings::show(visit).boxed()),
         ["tokens"] => ("", tokens::list(visit).boxed()),
         _ => return None,
@@ -211,6 +216,10 @@ fn form<'a>(visit: &'a Visit, segments: &[&'a str]) -> Handler<'a> {
         ["new-queue"] => ("operate", queue_form::create(visit).boxed()),
         ["queues", name, "edit"] => ("operate", queue_form::edit(visit, name).boxed()),
         ["queues", name, "remove"] => ("operate", queue_form::remove(visit, name).boxed()),
+        ["new-team"] => ("operate", team_form::create(visit).boxed()),
+        ["teams", name, "edit"] => ("operate", team_form::edit(visit, name).boxed()),
+        ["teams", name, "remove"] => ("operate", team_form::remove(visit, name).boxed()),
+        ["teams", name, "members"] => ("submit-jobs", team_form::members(visit, name).boxed()),
         ["new-reservation"] => ("operate", reservations::create(visit).boxed()),
         ["reservations", name, "cancel"] => ("operate", reservations::cancel(visit, name).boxed()),
         ["new-check"] => ("operate", checks::create(visit).boxed()),
@@ -224,14 +233,16 @@ fn form<'a>(visit: &'a Visit, segments: &[&'a str]) -> Handler<'a> {
         ["new-buyer"] => ("operate", buyers::create(visit).boxed()),
         ["buyers", name, "edit"] => ("operate", buyers::edit(visit, name).boxed()),
         ["buyers", name, "adjust"] => ("operate", buyers::adjust(visit, name).boxed()),
-        ["team", tenant, "invite"] => ("manage-members", team::invite(visit, tenant).boxed()),
-        ["team", tenant, "privacy"] => ("buy", team::privacy(visit, tenant).boxed()),
-        ["team", tenant, name, "rotate"] => ("buy", team::rotate(visit, tenant, name).boxed()),
-        ["team", tenant, name, "role"] => {
-            ("manage-members", team::role(visit, tenant, name).boxed())
+        ["members", tenant, "invite"] => ("manage-members", members::invite(visit, tenant).boxed()),
+        ["members", tenant, "privacy"] => ("buy", members::privacy(visit, tenant).boxed()),
+        ["members", tenant, name, "rotate"] => {
+            ("buy", members::rotate(visit, tenant, name).boxed())
         }
-        ["team", tenant, name, "remove"] => {
-            ("manage-members", team::remove(visit, tenant, name).boxed())
+        ["members", tenant, name, "role"] => {
+            ("manage-members", members::role(visit, tenant, name).boxed())
+        }
+        ["members", tenant, name, "remove"] => {
+            ("manage-members", members::remove(visit, tenant, name).boxed())
         }
         ["new-token"] => ("operate", tokens::create(visit).boxed()),
         ["tokens", name, "revoke"] => ("operate", tokens::revoke(visit, name).boxed()),
@@ -252,6 +263,7 @@ fn action<'a>(visit: &'a Visit, segments: &[&'a str]) -> Handler<'a> {
         ["jobs"] => ("submit-jobs", bulk::change(visit).boxed()),
         ["jobs", id, "again"] => ("submit-jobs", job::run_again(visit, id).boxed()),
         ["submit"] => ("submit-jobs", submit::send(visit).boxed()),
+        ["teams", name, "use"] => ("submit-jobs", team_form::choose(visit, name).boxed()),
         ["nodes", name, duty] => ("", node::change(visit, name, duty).boxed()),
         ["buyers", name, "invite"] => ("operate", buyers::invite(visit, name).boxed()),
         ["keys"] => ("buy", keys::create(visit).boxed()),

@@ -37,7 +37,7 @@ pub(crate) async fn form(visit: &Visit, problem: Option<&str>) -> Result<Page> {
         match visit
             .call
             .console()
-            .get_invitation(v1::Link { code: visit.field("code").to_owned() })
+            .get_invitation(v1::Link { code: visit.field("code").to_owned(), ..Default::default() })
             .await
         {
             Ok(found) => invitation = Some(found.into_inner()),
@@ -121,7 +121,7 @@ async fn attempt(console: &Console, visit: &Visit) -> Result<Reply> {
     let failed = |error: LoginError| denied(error.to_string());
     let token = match visit.field("with") {
         "link" => {
-            let link = v1::Link { code: visit.field("code").to_owned() };
+            let link = v1::Link { code: visit.field("code").to_owned(), ..Default::default() };
             visit.call.console().redeem_link(link).await?.into_inner().token
         }
         "provider" => {
@@ -196,7 +196,7 @@ fn welcome(guest: &Visit, token: &str) -> Page {
         section.card {
             h2 { "Get started" }
             p { "Trying a model creates an API key with a budget of $1 a day, which expires in one day." }
-            div.actions { (action("Try a model", &["playground", "key"], None)) (link_button("Rent GPUs", &["market"])) (link_button("Your team", &["team"])) }
+            div.actions { (action("Try a model", &["playground", "key"], None)) (link_button("Rent GPUs", &["market"])) (link_button("Your team", &["members"])) }
         }
     };
     Page::new("Welcome", body)

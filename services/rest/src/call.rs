@@ -15,6 +15,7 @@ use rowen_api::v1::{
     market_service_client::MarketServiceClient, model_service_client::ModelServiceClient,
     node_service_client::NodeServiceClient, queue_service_client::QueueServiceClient,
     session_service_client::SessionServiceClient, team_service_client::TeamServiceClient,
+    teams_service_client::TeamsServiceClient,
 };
 use sha2::{Digest as _, Sha256};
 use tonic::body::Body;
@@ -82,7 +83,8 @@ impl Call {
         dry_runs: DryRunServiceClient,
         joins: JoinServiceClient,
         sessions: SessionServiceClient,
-        teams: TeamServiceClient,
+        members: TeamServiceClient,
+        teams: TeamsServiceClient,
         queues: QueueServiceClient
     }
 }

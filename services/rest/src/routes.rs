@@ -17,6 +17,7 @@ mod queues;
 mod replicas;
 mod report;
 mod streams;
+mod teams;
 mod what_if;
 
 pub use self::{
@@ -34,6 +35,7 @@ pub(crate) fn all() -> Api {
     streams::add(&mut api);
     cluster::add(&mut api);
     queues::add(&mut api);
+    teams::add(&mut api);
     report::add(&mut api);
     fillers::add(&mut api);
     calendar::add(&mut api);

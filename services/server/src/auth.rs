@@ -148,10 +148,11 @@ const RULES: &[(&str, &str, Right)] = &[
     ("rowen.v1.JobService", "WhyJob", ReadJobs),
     ("rowen.v1.JoinService", "AddJoinToken", Operate),
     ("rowen.v1.JoinService", "GetAuthority", Ask),
+    ("rowen.v1.JoinService", "JoinLoginNode", Ask),
     ("rowen.v1.JoinService", "JoinNode", Ask),
     ("rowen.v1.JoinService", "JoinReplica", Ask),
     ("rowen.v1.JoinService", "ListJoinTokens", Operate),
-    ("rowen.v1.JoinService", "RenewCertificate", Report),
+    ("rowen.v1.JoinService", "RenewCertificate", Right::ReportOrVouch),
     ("rowen.v1.JoinService", "RevokeJoinToken", Operate),
     ("rowen.v1.MarketService", "Adjust", Operate),
     ("rowen.v1.MarketService", "BuyLease", Buy),
@@ -228,6 +229,12 @@ const RULES: &[(&str, &str, Right)] = &[
     ("rowen.v1.TeamService", "RotateToken", Buy),
     ("rowen.v1.TeamService", "SetMember", Right::ManageMembers),
     ("rowen.v1.TeamService", "SetPrivacy", Buy),
+    ("rowen.v1.TeamsService", "ChangeTeamMembers", SubmitJobs),
+    ("rowen.v1.TeamsService", "IntroduceUser", Right::Vouch),
+    ("rowen.v1.TeamsService", "ListTeams", ReadUsage),
+    ("rowen.v1.TeamsService", "RemoveTeam", Operate),
+    ("rowen.v1.TeamsService", "SetDefaultTeam", SubmitJobs),
+    ("rowen.v1.TeamsService", "SetTeam", Operate),
 ];
 
 /// The HTTP path of the capacity for sale.
@@ -495,16 +502,21 @@ where
         let (rpc, who) = (request.uri().path(), &principal.name);
         let span = tracing::debug_span!(target: "rowen::trace", "rpc", otel.name = rpc, who);
         let is_limited = principal.is_limited();
+        let expires_ms = principal.expires_soon_ms(&self.server.log.view());
         request.extensions_mut().insert(principal);
         if let Some(caller) = caller.filter(|_| is_console(request.uri().path())) {
             request.extensions_mut().insert(caller.watch_revocation());
         }
         let answered = self.inner.call(request).instrument(span);
-        if !is_limited {
+        if !is_limited && expires_ms.is_none() {
             return Either::Left(answered);
         }
         Either::Right(Box::pin(async move {
-            Ok(answered.await?.map(|body| {
+            let mut answer = answered.await?;
+            if let Some(ms) = expires_ms {
+                answer.headers_mut().insert(rowen_api::EXPIRES_KEY, ms.into());
+            }
+            Ok(answer.map(|body| {
                 Body::new(body.map_frame(move |frame| {
                     let _held = &permit; // until the whole answer is sent
                     frame

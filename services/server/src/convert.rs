@@ -28,6 +28,7 @@ mod roles;
 pub(crate) mod sources;
 mod step;
 mod step_usage;
+pub(crate) mod team;
 pub(crate) mod unix_user;
 
 pub(crate) use cluster::cluster_defaults;
@@ -68,7 +69,7 @@ pub(crate) use market::{
 pub(crate) use node::{node_to_proto, occupancy, refresh_health};
 pub(crate) use plan::{dry_run_to_proto, explanation_to_proto, what_if_to_proto};
 pub(crate) use ports::Rails;
-pub(crate) use queue::{queue_policy_to_proto, queues_to_proto};
+pub(crate) use queue::{effective_policy, queue_policy_to_proto, queues_to_proto};
 pub(crate) use quote::{inquiry_from_proto, offers_to_proto, order_from_proto, quote_to_proto};
 pub(crate) use reason::{parts_to_proto, reason_to_proto};
 pub(crate) use rowen_convert::given;

@@ -6,3 +6,4 @@ pub(crate) mod login;
 pub(crate) mod principal;
 pub(crate) mod rights;
 pub(crate) mod session;
+pub(crate) mod unix_login;

@@ -101,6 +101,7 @@ kinds! {
 
     PlannerFailed "planner_failed" "RowenPlannerFailed" "The scheduler has failed",
     PlannerSkipsWork "planner_skips_work" "RowenPlannerSkipsWork" "The scheduler has failed",
+    GuaranteesExceedCluster "guarantees_exceed_cluster" "RowenGuaranteesExceedCluster" "Guarantees exceed the cluster",
     AccountUnusable "account_unusable" "RowenAccountUnusable" "Unix users of tasks",
     RootJobs "root_jobs" "RowenRootJobs" "Unix users of tasks",
     WaitOverdue "wait_overdue" "RowenWaitOverdue" "A wait is overdue",
@@ -155,6 +156,7 @@ impl Kind {
             | Kind::PowerLimitExceeded
             | Kind::PowerMisdeclared => "docs/guides/site-emergencies.md",
             Kind::PlannerFailed | Kind::PlannerSkipsWork => "docs/guides/scheduler-emergencies.md",
+            Kind::GuaranteesExceedCluster => "docs/guides/users-and-teams.md",
             Kind::AccountUnusable | Kind::RootJobs => "docs/guides/isolation.md",
             _ => "docs/guides/emergencies.md",
         }

@@ -4,6 +4,7 @@ mod accounts;
 pub(crate) mod certificates;
 mod checks;
 mod clocks;
+pub(crate) mod guarantees;
 pub(crate) mod local;
 pub(crate) mod maintenance;
 pub(crate) mod node_disks;
@@ -126,6 +127,10 @@ fn of_state(view: &Cluster, expired: &BTreeSet<String>) -> Vec<Problem> {
         of_nodes(view, expired),
         sites::of_power(view),
         accounts::unusable(view),
+        guarantees::excess(view)
+            .into_iter()
+            .map(|message| Kind::GuaranteesExceedCluster.problem(message))
+            .collect(),
         of_fillers(view),
         serving::of_updates(view),
         of_buyers(view),

@@ -20,6 +20,7 @@ pub(crate) mod job;
 mod join;
 mod logs;
 pub(crate) mod market;
+mod members;
 mod model;
 mod node;
 mod pod;
@@ -29,7 +30,7 @@ mod replace_secret;
 mod replica;
 mod session;
 mod shared;
-mod team;
+mod teams;
 
 use std::sync::Arc;
 
@@ -93,7 +94,12 @@ pub(crate) fn add(routes: Routes, server: &Arc<Server>, agents: AgentApi) -> Rou
         .add_service(v1::pod_service_server::PodServiceServer::new(pod::PodApi(server.clone())))
         .add_service(QueueServiceServer::new(queue::QueueApi(server.clone())))
         .add_service(SessionServiceServer::new(session::SessionApi(server.clone())))
-        .add_service(v1::team_service_server::TeamServiceServer::new(team::TeamApi(server.clone())))
+        .add_service(v1::teams_service_server::TeamsServiceServer::new(teams::TeamsApi(
+            server.clone(),
+        )))
+        .add_service(v1::team_service_server::TeamServiceServer::new(members::MemberApi(
+            server.clone(),
+        )))
         .add_service(tonic::service::interceptor::InterceptedService::new(
             ReplicaServiceServer::new(replica::ReplicaApi(server.clone())),
             server.log.replica.within_cluster(),

@@ -86,9 +86,13 @@ fn read(
                     |error: FieldError| Status::invalid_argument(format!("changes[{at}]: {error}"));
                 convert::spell_job_models(view, &mut spec);
                 convert::apply_defaults(view.meta(), &mut spec);
+                let names_queue = !spec.queue.is_empty();
                 let mut spec = convert::job_spec_from_proto(spec).map_err(invalid)?;
                 if let Some(caller) = caller {
-                    account::assign(caller, &mut spec);
+                    account::assign(view, caller, &mut spec);
+                    if !names_queue {
+                        spec.queue = account::default_queue(view, caller, &spec);
+                    }
                 }
                 spec.validate().map_err(invalid)?;
                 asked.commands.push(Command::SubmitJob(spec));

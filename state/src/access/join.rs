@@ -26,6 +26,8 @@ pub enum Joining {
     Node(SecretHash, Box<NodeRecord>, Enrollment),
     /// Records that the new replica at this address receives the cluster's keys.
     Replica(SecretHash, String),
+    /// Binds a login node's name to a key, and revokes the certificates of an earlier machine with that name.
+    LoginNode(SecretHash, String, Enrollment),
 }
 
 /// A token with which machines join the cluster.
@@ -54,6 +56,8 @@ pub enum Admits {
     ReturningNodes,
     /// Guests, under new names or under those of absent guests.
     Guests,
+    /// One login node.
+    LoginNode,
 }
 
 /// Why a machine with a rejoin token cannot take over a node name.
@@ -85,6 +89,8 @@ pub(crate) struct Joins {
     pub(crate) nodes: BTreeMap<String, Enrollment>,
     /// The names of guests. They are kept for the same reason, so that a guest's certificate never names another node.
     pub(crate) guests: Since<6, BTreeSet<String>>,
+    /// The login nodes, by name. A node can have the same name.
+    pub(crate) logins: Since<8, BTreeMap<String, Enrollment>>,
 }
 
 impl Joining {
@@ -95,11 +101,13 @@ impl Joining {
                 Admits::Nodes => format!("add join token {name} for nodes"),
                 Admits::Replacement(node) => format!("add join token {name} to replace {node}"),
                 Admits::Guests => format!("add join token {name} for guests"),
+                Admits::LoginNode => format!("add join token {name} for a login node"),
                 Admits::Replicas => format!("add join token {name} for replicas"),
                 Admits::ReturningNodes => format!("add join token {name} for returning nodes"),
             },
             Joining::RevokeToken(name) => format!("revoke join token {name}"),
             Joining::Node(_, node, _) => format!("join node {}", node.name),
+            Joining::LoginNode(_, name, _) => format!("join login node {name}"),
             Joining::Replica(_, addr) => format!("join replica {addr}"),
         }
     }
@@ -150,5 +158,10 @@ impl Cluster {
     /// The key of a node that has joined with a token.
     pub fn enrollment(&self, node: &str) -> Option<Enrollment> {
         self.access.joins.nodes.get(node).copied()
+    }
+
+    /// The key of a login node.
+    pub fn login_enrollment(&self, name: &str) -> Option<Enrollment> {
+        self.access.joins.logins.get(name).copied()
     }
 }

@@ -18,7 +18,8 @@ use crate::{
 
 /// A person or a service that a buyer has invited.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TeamMember {
+#[serde(rename = "TeamMember")]
+pub struct BuyerMember {
     /// Whether it manages the other members and all API keys.
     pub is_admin: bool,
     /// When it first accepted an invitation.
@@ -28,7 +29,7 @@ pub struct TeamMember {
 }
 
 /// The members of each buyer, by tenant and name.
-pub(crate) type Members = BTreeMap<String, BTreeMap<String, TeamMember>>;
+pub(crate) type Members = BTreeMap<String, BTreeMap<String, BuyerMember>>;
 
 impl Token {
     /// Whether it stores an invitation, and is not a credential.
@@ -47,13 +48,13 @@ impl Token {
 
 impl Access {
     /// The members of a buyer, ordered by name.
-    pub fn members(&self, tenant: &str) -> impl Iterator<Item = (&String, &TeamMember)> {
-        self.teams.get(tenant).into_iter().flatten()
+    pub fn members(&self, tenant: &str) -> impl Iterator<Item = (&String, &BuyerMember)> {
+        self.members.get(tenant).into_iter().flatten()
     }
 
     /// One member of a buyer.
-    pub fn member(&self, tenant: &str, name: &str) -> Option<&TeamMember> {
-        self.teams.get(tenant)?.get(name)
+    pub fn member(&self, tenant: &str, name: &str) -> Option<&BuyerMember> {
+        self.members.get(tenant)?.get(name)
     }
 
     /// Whether a token belongs to an administrator. A token that an operator has created never does, because its

@@ -155,7 +155,8 @@ pub struct Access {
     pub(crate) revoked: BTreeMap<String, u64>,
     pub(crate) bindings: Since<4, Bindings>,
     pub(crate) joins: Since<4, Joins>,
-    pub(crate) teams: Since<6, Members>,
+    #[serde(rename = "teams")]
+    pub(crate) members: Since<6, Members>,
     pub(crate) log_sharing: Since<8, LogSharing>,
     pub(crate) accounts: Since<8, Accounts>,
 }

@@ -82,6 +82,7 @@ impl Cluster {
         self.commerce.stored_months.rise();
         self.goodput.rise();
         self.budgets.rise();
+        self.teams.rise();
         self.commerce.hosted.rise();
         self.care.rise(to);
         self.steps.rise();

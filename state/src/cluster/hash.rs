@@ -5,7 +5,7 @@ use xxhash_rust::xxh3::xxh3_128;
 use crate::{
     Cluster,
     model::{
-        Earlier, Effect, Outcome,
+        Earlier, Effect, Feature, Outcome,
         codec::{self, Row},
     },
     scheduler::restored::RestoreWait,
@@ -35,6 +35,7 @@ impl Cluster {
             self.allocations.digest(),
             self.queues.digest(),
             self.budgets.digest(),
+            self.teams.accounts.digest(),
             self.reservations.digest(),
             self.commerce.buyers.digest(),
             self.commerce.leases.digest(),
@@ -120,6 +121,9 @@ impl Cluster {
         if self.has(Earlier::JobLimits) {
             codec::canonical(&self.budgets.digest(), &mut bytes);
         }
+        if self.has(Feature::Teams) {
+            codec::canonical(&self.teams.digests(), &mut bytes);
+        }
         xxh3_128(&bytes)
     }
 
@@ -169,6 +173,7 @@ impl Cluster {
         self.commerce.stored_months.settle(version);
         self.goodput.settle(version);
         self.budgets.settle(version);
+        self.teams.settle(version);
         self.commerce.hosted.settle(version);
         self.care.settle(version);
         self.steps.settle(version);

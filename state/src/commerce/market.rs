@@ -348,6 +348,8 @@ pub struct Buyer {
     pub status: Since<7, BuyerStatus>,
     /// The refunds that wait for an operator, each with the time of its first report.
     pub referred: Since<7, Vec<(u64, Remittance)>>,
+    /// Whether the tenant used the cluster before it became a buyer, so that its submitters keep the shared queues.
+    pub keeps_queues: Since<8, bool>,
 }
 
 /// Whether a buyer may use its account.

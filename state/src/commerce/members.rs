@@ -4,7 +4,7 @@ pub(crate) mod command;
 #[cfg(test)]
 pub(crate) mod tests;
 
-pub use self::command::{TeamChange, TeamCommand};
+pub use self::command::{MemberChange, MemberCommand};
 
 use crate::{
     Cluster,

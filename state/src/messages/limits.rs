@@ -2,8 +2,8 @@
 
 use crate::{
     messages::{AsField, Field, Told, Words, say, why::time},
-    model::{Excess, JobId, LimitKind, LimitPeriod},
-    scheduler::accounting::HOUR_MS,
+    model::{Excess, JobId, LimitKind, LimitPeriod, QueueId},
+    scheduler::{accounting::HOUR_MS, teams::Teams},
 };
 
 const SHORTEN: &str = "so shorten it with `rowen job set --time-limit`";
@@ -35,15 +35,23 @@ fn limit((kind, of_user): (LimitKind, bool), most: u64, period: LimitPeriod) -> 
     format!("{amount} ({})", kind.flag(of_user))
 }
 
+/// The problem and the fix for a job without a time limit. `holder` is `queue` or `team`.
+pub(super) fn needs_time_limit(holder: &str, name: &str) -> (String, String) {
+    (
+        format!("{holder} {name} has a GPU-hour budget, so a job with GPUs needs a time limit"),
+        "set one, for example with -t 4h".to_owned(),
+    )
+}
+
 /// The problem and the fix for a request that needs more than is left of a limit.
 pub(super) fn refusal(
-    queue: &str,
+    (holder, name): (&str, &str),
     (kind, of_user): (LimitKind, bool),
     [most, needs, left]: [u64; 3],
 ) -> (String, String) {
     let (detail, fix) = match kind {
         LimitKind::Submitted | LimitKind::Running if most == 0 => {
-            (String::new(), "use another queue, or ask an operator to raise the limit")
+            (String::new(), "use another {holder}, or ask an operator to raise the limit")
         }
         LimitKind::Submitted | LimitKind::Running if needs > 1 => (
             format!(", and has room for {left} of these {needs} tasks"),
@@ -54,11 +62,11 @@ pub(super) fn refusal(
         }
         LimitKind::Gpus | LimitKind::JobGpus => (
             format!(", and the job can use {needs}"),
-            "request fewer GPUs or exclusive nodes, or use another queue",
+            "request fewer GPUs or exclusive nodes, or use another {holder}",
         ),
         LimitKind::JobNodes => (
             format!(", and the job can use {needs}"),
-            "request fewer nodes or workers, or use another queue",
+            "request fewer nodes or workers, or use another {holder}",
         ),
         LimitKind::Budget => (
             format!("; the extension needs {}, and {} are left", gpu_hours(needs), gpu_hours(left)),
@@ -67,10 +75,10 @@ pub(super) fn refusal(
     };
     (
         format!(
-            "queue {queue} allows {}{detail}",
+            "{holder} {name} allows {}{detail}",
             limit((kind, of_user), most, LimitPeriod::Total)
         ),
-        fix.to_owned(),
+        fix.replace("{holder}", holder),
     )
 }
 
@@ -106,7 +114,11 @@ impl Words<'_> {
         };
         let mut told = say!("job_limit", "{queue} allows ", queue = self.queue(excess.queue));
         told.sentence += &(limit((kind, of_user), most, excess.period) + &detail);
-        let scope = if of_user { "user" } else { "queue" };
+        let scope = match self.is_team(excess.queue) {
+            _ if of_user => "user",
+            true => "team",
+            false => "queue",
+        };
         told.fields.extend([
             ("limit", Field::Text(kind.as_str().to_owned())),
             ("scope", Field::Text(scope.to_owned())),
@@ -116,6 +128,18 @@ impl Words<'_> {
         told.fields.extend(reset_ms.map(|ms| ("reset_ms", Field::number(ms))));
         told.fields
             .extend(reserved_for.and_then(|job| self.job(job).field()).map(|job| ("job", job)));
+        self.of_holder(excess.queue, told)
+    }
+
+    fn is_team(&self, holder: QueueId) -> bool {
+        Teams::of(self.view).account(holder).is_some()
+    }
+
+    /// Renames the field `queue` of a reason about a limit to `team`, if that limit is a team's.
+    pub(super) fn of_holder(&self, holder: QueueId, mut told: Told) -> Told {
+        for (name, _) in told.fields.iter_mut().filter(|(name, _)| *name == "queue") {
+            *name = if self.is_team(holder) { "team" } else { "queue" };
+        }
         told
     }
 }

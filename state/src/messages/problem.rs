@@ -536,15 +536,19 @@ pub(crate) fn describe(problem: &Problem, words: Option<&Words<'_>>) -> (String,
             "see `rowen queue set --help` for the limits",
         ),
         Problem::OverJobLimit { queue, kind, of_user, most, needs, left } => {
-            crate::messages::limits::refusal(queue, (*kind, *of_user), [*most, *needs, *left])
+            crate::messages::limits::refusal(
+                ("queue", queue),
+                (*kind, *of_user),
+                [*most, *needs, *left],
+            )
         }
-        Problem::BudgetNeedsTimeLimit { queue } => pair(
-            format!("queue {queue} has a GPU-hour budget, so a job with GPUs needs a time limit"),
-            "set one, for example with -t 4h",
-        ),
+        Problem::BudgetNeedsTimeLimit { queue } => {
+            crate::messages::limits::needs_time_limit("queue", queue)
+        }
+        Problem::Team(problem) => crate::messages::teams::problem(problem),
         Problem::AccountNotAllowed { queue, account } => pair(
             format!("queue {queue} does not accept jobs of account {account}"),
-            "use another queue, or submit as a tenant that the queue allows",
+            "use another queue, or submit for a team or tenant that the queue allows",
         ),
         Problem::NoProgressDeadline => pair(
             "the job has no progress timeout, so it is never treated as hung",

@@ -109,22 +109,23 @@ impl Words<'_> {
             Why::OverLimit { queue, gpu_model, limit_gpus, more_gpus } => {
                 let model =
                     gpu_model.as_ref().map_or_else(String::new, |model| format!("{model} "));
-                say!(
+                let told = say!(
                     "over_limit",
                     "{queue} is limited to {limit_gpus} {model}GPUs; {more_gpus} more would exceed the limit",
                     queue = self.queue(*queue),
                     gpu_model = gpu_model.clone(),
                     limit_gpus = *limit_gpus,
                     more_gpus = *more_gpus,
-                )
+                );
+                self.of_holder(*queue, told)
             }
-            Why::OverUserLimit { queue, limit_gpus, more_gpus } => say!(
+            Why::OverUserLimit { queue, limit_gpus, more_gpus } => self.of_holder(*queue, say!(
                 "over_user_limit",
                 "{queue} is limited to {limit_gpus} GPUs per user; {more_gpus} more would exceed the limit",
                 queue = self.queue(*queue),
                 limit_gpus = *limit_gpus,
                 more_gpus = *more_gpus,
-            ),
+            )),
             Why::NotLent { queue, gpus } => say!(
                 "not_lent",
                 "{queue} does not lend {gpus} of its guaranteed GPUs",

@@ -86,6 +86,10 @@ features! {
             MovesOntoLeases,
             /// An array task that keeps its GPUs also keeps its turn.
             KeptArrayTurns,
+            /// Colleagues' jobs are charged to teams, a queue can list its members, and login nodes can join.
+            Teams,
+            /// A tenant that becomes a buyer keeps the shared queues.
+            BuyersKeepQueues,
         }
     }
 }

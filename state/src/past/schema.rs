@@ -25,7 +25,7 @@ mod now {
             batches::{BatchCommand, BatchStop},
             hosting::{BudgetPeriod, Hosting},
             market::{AccountEvent, Billed, BuyerStatus, Fact, LeasePhase, Trade},
-            members::TeamChange,
+            members::MemberChange,
             partitions::PartitionCommand,
         },
         model::{
@@ -34,7 +34,7 @@ mod now {
             reasons::{
                 Absent, Barred, Choice, Code, Counted, EndCause, Lack, Loss, Misfit, Missing,
                 Moment, NoSale, Note, Out, Problem, Refusal, RoleProblem, RoleWhy, Start, Taken,
-                Why,
+                TeamProblem, Why,
             },
         },
         scheduler::{
@@ -64,6 +64,7 @@ mod now {
             roles::ReplicasPhase,
             sources::SourceVersion,
             steps::{JobKind, StepCommand},
+            teams::{GroupSource, TeamCommand},
         },
     };
 }
@@ -132,8 +133,9 @@ fn schema(version: u32) -> Registry {
             if Earlier::Recovery.is_in(version) {
                 trace!(tracer, now: Keep);
             }
-            trace!(tracer, now: BatchCommand PartitionCommand PowerCommand RestoreCommand Revision TeamChange VisitStage);
+            trace!(tracer, now: BatchCommand PartitionCommand PowerCommand RestoreCommand Revision MemberChange VisitStage);
             trace!(tracer, now: AccountCommand LimitKind LimitPeriod SourceVersion);
+            trace!(tracer, now: GroupSource TeamCommand TeamProblem);
             trace!(tracer, now: Admits HangStage Joining NodeChange PodCommand ReplicaDecision RoleProblem RoleWhy);
             tracer
                 .trace_simple_type::<Result<crate::model::Reply, crate::model::reasons::Refusal>>()

@@ -37,6 +37,7 @@ use crate::{
         replicas::Replica,
         secrets::Secret,
         steps::JobStep,
+        teams::{Person, Roster},
     },
     snapshot::Snapshot,
 };
@@ -121,7 +122,7 @@ macro_rules! plain_rows {
 
 plain_rows! { u64, u128, &str, Secret, Market, Buyer, Lease }
 plain_rows! { StoredMonth, Policy }
-plain_rows! { Membership, BudgetCounter }
+plain_rows! { Membership, BudgetCounter, Person, Roster }
 plain_rows! { Batch, BatchFile, SpareRow }
 plain_rows! { ApiKey, Gateway, OpenSum, JobStep, GoodputRow }
 

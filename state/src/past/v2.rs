@@ -96,8 +96,8 @@ frozen! {
         Witness(Vec<Witnessed>),
     } later { ChangeJob, EndsTold, ChangeFiller, SetSecret, RemoveSecret, Trade, BindUser, ReleaseUser,
         SetReplicaSettings, RerunJob, Hosting, Vouching, Step, Care, Joining, ExtendFabric, Hang, Nodes, SubmitJobs,
-        MailSent, Pods, Idle, Visit, Team, Partitions, Sites, Power, SetDefaults, Restore, Sources,
-        ShareLogs, Accounts }
+        MailSent, Pods, Idle, Visit, Member, Partitions, Sites, Power, SetDefaults, Restore, Sources,
+        ShareLogs, Accounts, Team }
     struct NodeReport {
         node: NodeId, boot_id: String, addr: String, ports: Vec<u16>, healthy: GpuMask,
         simulated: bool, version: String, folder: String, said_ms: u64, tasks: Vec<TaskReport>,
@@ -139,7 +139,7 @@ frozen! {
         texts: Vec::new(), secrets: Vec::new(), market: now::Market::default(), buyers: Vec::new(),
         leases: Vec::new(), billing: Vec::new(), hosted: Default::default(), care: Default::default(), steps: Default::default(),
         goodput: Default::default(), stored_months: Default::default(), partitions: Default::default(),
-        budgets: Default::default()
+        budgets: Default::default(), teams: Default::default()
     }
     struct Meta {
         incarnation: u64, applied: u64, now_ms: u64, version: u32, evictions: u64,
@@ -157,7 +157,7 @@ frozen! {
     struct AuditHead { number: u64, hash: [u8; 32] }
     struct Replica { id: ReplicaId, addr: String, admitted_ms: u64 } later { settings: Default::default() }
     struct Access { tokens: BTreeMap<[u8; 32], Token>, revoked: BTreeMap<String, u64> }
-        later { bindings: Default::default(), joins: Default::default(), teams: Default::default(),
+        later { bindings: Default::default(), joins: Default::default(), members: Default::default(),
             log_sharing: Default::default(), accounts: Default::default() }
     struct Token { name: String, role: Role, tenant: String, expires_ms: u64 }
         later { user: None, is_member: Default::default(), daily_cap_micros: Default::default() }
@@ -357,7 +357,7 @@ frozen! {
         checkpoint_interval_ms: u64, shape: Shape,
     } later {
         user: String::new(), run: Box::default(), control: Box::default(),
-        account: Default::default(),
+        account: Default::default(), team: Default::default(),
     }
     struct Resources {
         gpus: u32, gpu_model: Option<String>, cpus: u32, memory_mib: u64, gpu_milli: u32,
@@ -448,7 +448,7 @@ frozen! {
     } later {
         max_priority: None, user_limit_gpus: None, max_tolerance_ms: now::Since(0),
         policy: Default::default(), replica_value_micros: Default::default(), forbids_tolerance: Default::default(),
-        limits: Default::default()
+        limits: Default::default(), members: Default::default()
     }
     struct Quota { guarantee_gpus: u64, limit_gpus: Option<u64> }
     enum JobOrder { Fifo, Shortest }

@@ -2,6 +2,7 @@
 
 pub(crate) mod calendar;
 pub(crate) mod cell;
+pub(crate) mod charges;
 pub(crate) mod commands;
 pub(crate) mod exclusive;
 pub(crate) mod guarantee;

@@ -4,6 +4,7 @@ use crate::{
     Cluster,
     scheduler::{
         jobs::{Job, JobState},
+        limits::holders,
         queues::Queue,
         roles::{ReplicasPhase, RoleReplicas},
     },
@@ -19,10 +20,10 @@ impl Cluster {
                 format!("job {}: {members:?}", job.id)
             });
         }
-        if self.has_running_extras() || self.queues.values().any(|queue| !queue.extra.is_empty()) {
+        if self.has_running_extras() || holders::all(self).any(|queue| !queue.extra.is_empty()) {
             let mut counted = self.clone();
             counted.recount_extras();
-            for (queue, again) in self.queues.values().zip(counted.queues.values()) {
+            for (queue, again) in holders::all(self).zip(holders::all(&counted)) {
                 let users =
                     |queue: &Queue| queue.users().map(|(_, share)| *share.extra_gpus).sum::<u64>();
                 let agrees = queue.extra == again.extra && users(queue) == users(again);

@@ -576,6 +576,7 @@ pub(crate) fn gang_of_two() -> JobSpec {
         shape: Default::default(),
         control: Box::default(),
         account: None.into(),
+        team: None.into(),
     }
 }
 

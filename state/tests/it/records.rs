@@ -93,6 +93,7 @@ fn job_spec() -> JobSpec {
         shape: Default::default(),
         control: Box::default(),
         account: None.into(),
+        team: None.into(),
     }
 }
 
@@ -263,6 +264,7 @@ fn queue() -> QueueSpec {
         user_limit_gpus: None,
         max_tolerance_ms: 0.into(),
         forbids_tolerance: false.into(),
+        members: Default::default(),
         limits: Default::default(),
         policy: Default::default(),
         replica_value_micros: None.into(),
@@ -447,7 +449,7 @@ fn commands() -> Vec<(&'static str, Command)> {
         Command::Idle(_) => "idle",
         Command::Visit(_) => "visit",
         Command::Partitions(_) => "partitions",
-        Command::Team(_) => "team",
+        Command::Member(_) => "team",
         Command::Sites(_) => "sites",
         Command::ShareLogs(_) => "share-logs",
         Command::SetDefaults(_) => "set-defaults",

@@ -34,6 +34,7 @@ fn job(name: &str) -> JobSpec {
         shape: Default::default(),
         control: Box::default(),
         account: None.into(),
+        team: None.into(),
     }
 }
 

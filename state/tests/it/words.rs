@@ -395,6 +395,7 @@ fn job(tenant: &str) -> JobSpec {
         shape: Default::default(),
         control: Box::default(),
         account: None.into(),
+        team: None.into(),
     }
 }
 

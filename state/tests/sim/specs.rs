@@ -93,6 +93,7 @@ pub(crate) fn job(rng: &mut Rng, host_claims: bool) -> JobSpec {
         shape: Default::default(),
         control: Box::default(),
         account: None.into(),
+        team: None.into(),
     };
     spec.validate().expect("a random job is valid");
     spec
@@ -236,6 +237,7 @@ pub(crate) fn queue(rng: &mut Rng, version: u32) -> QueueSpec {
         user_limit_gpus: None,
         max_tolerance_ms: 0.into(),
         forbids_tolerance: false.into(),
+        members: Default::default(),
         limits: Default::default(),
         replica_value_micros: None.into(),
         policy: Default::default(),

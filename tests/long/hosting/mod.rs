@@ -3,8 +3,8 @@
 mod accounts;
 #[path = "../../e2e/cluster/hosting/fixture.rs"]
 mod fixture;
+mod members;
 mod outages;
 mod rollouts;
 mod scaling;
 mod sites;
-mod teams;

@@ -48,6 +48,8 @@ pub(super) const GUARDED: &[&str] = &[
     "queue remove",
     "queue set",
     "secret remove",
+    "team remove",
+    "team set",
     "token remove",
     "user release",
 ];
@@ -71,7 +73,7 @@ mod tests {
          report, offers, quote, lease list, lease show, model list, key list, key show, tenant export, invoice, \
          usage export, price list, buyer list, market, status, cluster status, cluster backup, cert show, token list, \
          join-token list, user list, user accounts, secret list, whoami, audit export, audit verify, debug bundle, replay, schema, \
-         completion, version, model batch list, model batch files, cluster wait, member list, power",
+         completion, version, model batch list, model batch files, cluster wait, member list, power, team list, team show",
         // Running tasks keep their accounts.
         "user set-accounts",
         // They add work. Any preemption follows the scheduling policy, and `rowen plan` shows it.
@@ -81,7 +83,7 @@ mod tests {
          model ration, model reserve, key create, key set, key confirm, price set, buyer paid, \
          cluster transfer-leader, token create, join-token create, secret set, login, logout, console, checkpoint, \
          heartbeat, member invite, member rotate, member set, buyer privacy, buyer resume, model alias, \
-         cluster share-logs, tenant share-logs",
+         cluster share-logs, tenant share-logs, team add-member, team remove-member, team use",
         // Its rolling restart lets running answers finish.
         "market replace-secret",
         // It stops no work, and requires a confirmation of its own.
@@ -94,7 +96,7 @@ mod tests {
         // Its step `status` is the preview, and the other steps refuse to lock anybody out.
         "cluster replace-ca",
         // They are long-running services or their helpers.
-        "serve, agent, gateway, guest, guest status, guest stop, shim, probe-gpus, demo-worker, demo-filler, cluster-guard",
+        "serve, agent, login-node, gateway, guest, guest status, guest stop, shim, probe-gpus, demo-worker, demo-filler, cluster-guard",
     ];
 
     /// The names of the commands below `parent` that can be run.

@@ -46,7 +46,7 @@ pub(super) fn of_job(goodput: Option<&JobGoodputView>, colour: bool) -> Printabl
 /// `report`.
 pub(crate) fn report(report: &ReportView, Style { wide, colour }: Style) -> Printable {
     let Some(first) = report.rows.first() else { return "No jobs with GPUs match.".into() };
-    let shown = ["MONTH", "TENANT", "USER", "QUEUE"].into_iter().zip(names(first));
+    let shown = ["MONTH", "TENANT", "TEAM", "USER", "QUEUE"].into_iter().zip(names(first));
     let mut header: Vec<_> = shown.filter_map(|(heading, name)| name.map(|_| heading)).collect();
     let mut total = vec!["Total"];
     total.resize(header.len(), "");
@@ -81,6 +81,6 @@ pub(crate) fn report(report: &ReportView, Style { wide, colour }: Style) -> Prin
     paragraphs([columns(&header, rows.chain(total).collect(), colour), caveat.unwrap_or_default()])
 }
 
-fn names(row: &ReportRowView) -> [Option<&str>; 4] {
-    [&row.month, &row.tenant, &row.user, &row.queue].map(Option::as_deref)
+fn names(row: &ReportRowView) -> [Option<&str>; 5] {
+    [&row.month, &row.tenant, &row.team, &row.user, &row.queue].map(Option::as_deref)
 }

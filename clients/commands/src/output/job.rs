@@ -131,7 +131,16 @@ pub(crate) fn show(job: &JobView, now_ms: u64, colour: bool) -> Printable {
         ("Nodes", words::host_list(&job.nodes)),
         ("Spare nodes", words::host_list(&job.spare_nodes)),
         ("Queue", format!("{}, tenant {}, priority {}", spec.queue, spec.tenant, spec.priority)),
-        ("Account", job.account.iter().map(|name| format!("{name} (label only)")).collect()),
+        ("Team", spec.team.clone().unwrap_or_default()),
+        ("Tenant's ID", job.tenant_job.clone().unwrap_or_default()),
+        (
+            "Account",
+            job.account
+                .iter()
+                .filter(|_| job.account != spec.team)
+                .map(|name| format!("{name} (label only)"))
+                .collect(),
+        ),
         (
             if spec.script.is_some() { "Arguments" } else { "Command" },
             words::command(&spec.command),

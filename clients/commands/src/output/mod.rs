@@ -50,6 +50,7 @@ pub(crate) mod status;
 mod steps;
 mod style;
 mod table;
+pub(crate) mod team;
 pub(crate) mod token;
 pub(crate) mod whatif;
 

@@ -3,8 +3,8 @@
 use rowen_spec::duration_text;
 use rowen_terminal::Printable;
 use rowen_views::{
-    CellView, GpuBudgetView, LimitListView, LimitUsageView, QueueListView, QueuePolicyView,
-    QueueView, QuotaView, words::gpu_hours_number,
+    CellView, GpuBudgetView, LimitListView, LimitUsageView, QueueLimitsView, QueueListView,
+    QueuePolicyView, QueueView, QuotaView, words::gpu_hours_number,
 };
 
 use super::style::Style;
@@ -34,7 +34,7 @@ fn models(queue: &QueueView) -> String {
     queue.by_model.iter().map(model).collect::<Vec<_>>().join(", ")
 }
 
-fn or_dash(gpus: Option<u64>) -> String {
+pub(super) fn or_dash(gpus: Option<u64>) -> String {
     gpus.map_or_else(|| "-".to_owned(), |gpus| gpus.to_string())
 }
 
@@ -102,6 +102,7 @@ pub(crate) fn show(queue: &QueueView, colour: bool) -> Printable {
     let mut pairs = vec![
         ("Parent", queue.parent.clone().unwrap_or_default()),
         ("Tenant", queue.tenant.clone().unwrap_or_default()),
+        ("Members", queue.members.join(", ")),
         ("Nodes", queue.nodes.join(",")),
         ("Jobs", format!("{} running, {} waiting", queue.jobs_running, queue.jobs_queued)),
         ("GPUs in use", (queue.used_gpus + queue.extra_gpus).to_string()),
@@ -134,10 +135,16 @@ pub(crate) fn show(queue: &QueueView, colour: bool) -> Printable {
     pairs.extend(settings.map(|((key, value), (_, own))| {
         (key, if value == own { value } else { format!("{value} (inherited)") })
     }));
-    let limits = &queue.limits;
+    pairs.extend(limit_pairs(&queue.limits));
+    page(&format!("Queue {}", queue.name), &pairs, colour)
+}
+
+/// The lines of a page for the limits on jobs and GPU-hours.
+pub(super) fn limit_pairs(limits: &QueueLimitsView) -> Vec<(&'static str, String)> {
+    let count = |value: Option<u64>| value.map(|value| value.to_string()).unwrap_or_default();
     let has_budget =
         limits.budget.is_some() || limits.user_budget.is_some() || limits.over_budget != "wait";
-    pairs.extend([
+    let mut pairs = Vec::from([
         ("Maximum running jobs", count(limits.max_running)),
         ("Running jobs per user", count(limits.user_max_running)),
         ("Maximum submitted jobs", count(limits.max_submitted)),
@@ -149,17 +156,17 @@ pub(crate) fn show(queue: &QueueView, colour: bool) -> Printable {
         ("Over budget", if has_budget { limits.over_budget.clone() } else { String::new() }),
     ]);
     pairs.extend(limits.user_limits.iter().map(|own| ("For user", own.clone())));
-    page(&format!("Queue {}", queue.name), &pairs, colour)
+    pairs
 }
 
 /// `queue limits`. The times are GPU-hours.
 pub(crate) fn limits(view: &LimitListView, Style { wide, colour }: Style) -> Printable {
-    if view.limits.is_empty() {
+    if view.rows().next().is_none() {
         return "No limits apply. To see the limits of other users, use --user or --all-users."
             .into();
     }
     let mut header = vec![
-        "QUEUE",
+        if view.team_limits.is_empty() { "QUEUE" } else { "QUEUE OR TEAM" },
         "USER",
         "GPUS",
         "RUNNING",
@@ -176,7 +183,7 @@ pub(crate) fn limits(view: &LimitListView, Style { wide, colour }: Style) -> Pri
         let hours = |ms: fn(&GpuBudgetView) -> Option<u64>| {
             number(budget.and_then(ms).map_or("-".to_owned(), gpu_hours_number))
         };
-        let mut row = vec![word(&one.queue), word(one.user.as_deref().unwrap_or("(all)"))];
+        let mut row = vec![word(one.holder()), word(one.user.as_deref().unwrap_or("(all)"))];
         row.extend(one.shares().map(number));
         row.extend([
             number(budget.map_or("-".to_owned(), |one| {
@@ -200,7 +207,7 @@ pub(crate) fn limits(view: &LimitListView, Style { wide, colour }: Style) -> Pri
         }
         row
     };
-    columns(&header, view.limits.iter().map(row).collect(), colour)
+    columns(&header, view.rows().map(row).collect(), colour)
 }
 
 fn policy(policy: &QueuePolicyView) -> [(&'static str, String); 11] {

@@ -7,7 +7,7 @@ use super::fabric::picture;
 use super::table::{columns_if_any, paragraphs, word};
 use super::words::{count, shortened};
 
-/// The maximum width of a tenant's user list. JSON output has the complete list.
+/// The maximum width of a list of users. JSON output has the complete list.
 const USERS_CHARS: usize = 80;
 
 pub(crate) fn show(view: &SlurmImportView, colour: bool) -> Printable {
@@ -18,11 +18,19 @@ pub(crate) fn show(view: &SlurmImportView, colour: bool) -> Printable {
     let tenants = view.tenants.iter().map(|tenant| {
         vec![word(&tenant.name), word(shortened(&tenant.users.join(", "), USERS_CHARS))]
     });
-    let imported = format!(
-        "{} and {}",
-        count(view.found.nodes as u64, "node"),
-        count(view.queues.len() as u64, "queue")
-    );
+    let teams = view.teams.iter().map(|team| {
+        vec![
+            word(&team.name),
+            word(shortened(&team.members.join(", "), USERS_CHARS)),
+            word(team.options.join(" ")),
+        ]
+    });
+    let (nodes, queues_count) =
+        (count(view.found.nodes as u64, "node"), count(view.queues.len() as u64, "queue"));
+    let imported = match view.teams.len() {
+        0 => format!("{nodes} and {queues_count}"),
+        teams => format!("{nodes}, {queues_count} and {}", count(teams as u64, "team")),
+    };
     let mut result = vec![match view.dry_run {
         true => {
             format!("Dry run: the cluster was not changed. Omit --dry-run to import {imported}.")
@@ -32,14 +40,24 @@ pub(crate) fn show(view: &SlurmImportView, colour: bool) -> Printable {
     if !view.tenants.is_empty() {
         let command = "rowen token create NAME --role submitter --user USER --tenant TENANT";
         result.push(format!("To give a user access to a tenant, run `{command}`."));
+        result.push("To convert the tenants to teams, repeat the import with --teams.".to_owned());
+    }
+    if !view.tokens_to_replace.is_empty() {
+        result.push(format!(
+            "These tokens still submit as tenants, outside the teams' limits: {}. Revoke each with `rowen token revoke`, and \
+             give its user a login node or a token without --tenant.",
+            view.tokens_to_replace.join(", ")
+        ));
     }
     paragraphs([
         Printable::lines(picture(&view.found).iter().take(1)),
         columns_if_any(&["QUEUE", "FROM", "SETTINGS"], queues.collect(), colour),
+        columns_if_any(&["TEAM", "MEMBERS", "SETTINGS"], teams.collect(), colour),
         columns_if_any(&["TENANT", "USERS"], tenants.collect(), colour),
         section("Notes:", &view.notes),
         section("No counterpart in Rowen:", &view.unsupported),
         section("Restricted partitions:", &view.restricted),
+        section("Kept, although the files do not have them:", &view.kept),
         Printable::lines(result),
     ])
 }

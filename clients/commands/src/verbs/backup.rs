@@ -101,11 +101,11 @@ pub(super) fn restore(
                 .to_owned(),
             "stop the old replicas that reach the restored cluster".to_owned(),
         ];
-        let teams = state.commerce().buyers().values().next().map(|_| {
+        let members = state.commerce().buyers().values().next().map(|_| {
             "undo the buyers' later changes to their members and privacy; check both before you confirm API keys"
                 .to_owned()
         });
-        Ok(effects.into_iter().chain(sold).chain(teams).collect())
+        Ok(effects.into_iter().chain(sold).chain(members).collect())
     })?;
     let (replica, steps) = restore.run().with_context(name)?;
     steps.iter().for_each(note);

@@ -24,8 +24,8 @@ pub(super) struct ChoiceArgs {
     /// Select only jobs in these states, for example queued,holding.
     #[arg(long, value_name = "STATE", value_delimiter = ',', value_parser = rowen_spec::job_state)]
     state: Vec<JobState>,
-    /// Select only this tenant's jobs.
-    #[arg(long, value_name = "NAME")]
+    /// Select only the jobs of this tenant or team.
+    #[arg(long, visible_alias = "team", value_name = "NAME")]
     tenant: Option<String>,
     /// Select only jobs in this queue.
     #[arg(long, value_name = "NAME")]
@@ -48,8 +48,8 @@ pub(super) struct SetChoiceArgs {
     /// Select only jobs in these states, for example queued,holding.
     #[arg(long, value_name = "STATE", value_delimiter = ',', value_parser = rowen_spec::job_state)]
     state: Vec<JobState>,
-    /// Select only this tenant's jobs.
-    #[arg(long, value_name = "NAME")]
+    /// Select only the jobs of this tenant or team.
+    #[arg(long, visible_alias = "team", value_name = "NAME")]
     tenant: Option<String>,
     /// Select only jobs in this queue.
     #[arg(long, value_name = "NAME")]

@@ -1,6 +1,6 @@
 //! `console`: prints a link that signs a browser in to the web console.
 
-use rowen_api::v1::CreateLinkRequest;
+use rowen_api::v1::{CreateLinkRequest, Link};
 use rowen_terminal::note;
 use rowen_views::ConsoleLinkView;
 
@@ -8,8 +8,11 @@ use super::session::Session;
 use crate::exit::Outcome;
 
 pub(super) async fn link(session: &mut Session) -> Outcome {
-    let code = session.client.create_link(CreateLinkRequest {}).await?.code;
-    let mut url = format!("{}/console/", session.client.url());
+    let Link { code, leader_addr } = session.client.create_link(CreateLinkRequest {}).await?;
+    let mut url = match session.client.uses_login_node() {
+        true => format!("https://{leader_addr}/console/"),
+        false => format!("{}/console/", session.client.url()),
+    };
     if !code.is_empty() {
         url += &format!("sign-in?code={code}");
         note(

@@ -1,6 +1,8 @@
-//! `import slurm`: creates nodes and queues from a Slurm configuration. `rowen_spec` performs the conversion.
+//! `import slurm`: creates nodes, queues and teams from a Slurm configuration. `rowen_spec` performs the conversion.
 //!
-//! The command only adds and updates. It never removes a node or a queue, so it is safe to repeat after a failure.
+//! The command only adds and updates. It never removes anything, so it is safe to repeat after a failure.
+
+mod teams;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -13,11 +15,15 @@ use rowen_api::v1::{
 };
 use rowen_client::Client;
 use rowen_server::convert::{fabric_from_proto, fabric_to_proto, queue_spec_from_proto};
-use rowen_spec::{CLOSED_LABEL, Site, SiteFiles, SiteQueue, convert_site, merge_fabric};
+use rowen_spec::{
+    AccountsAs, CLOSED_LABEL, Site, SiteFiles, SiteQueue, convert_site, merge_fabric,
+};
 use rowen_topology::{FabricRecord, Inventory, import::MAX_BYTES};
-use rowen_views::{FoundView, ImportedQueueView, ImportedTenantView, SlurmImportView};
+use rowen_views::{
+    FoundView, ImportedQueueView, ImportedTeamView, ImportedTenantView, SlurmImportView,
+};
 
-use super::queue::{QueueSetArgs, changed};
+use super::queue::{QueueSetArgs, changed, parse_words};
 use super::session::client;
 use crate::exit::{DONE, Outcome};
 use crate::global::GlobalArgs;
@@ -25,14 +31,17 @@ use crate::output::{Output, slurm_import};
 
 const DEFAULT_QUEUE: &str = "default";
 
+/// Queues by name.
+type Specs = BTreeMap<String, QueueSpec>;
+
 /// Subcommands of `rowen import`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ImportVerb {
-    /// Create nodes and queues from slurm.conf and Slurm's accounting database.
+    /// Create nodes, queues and teams from slurm.conf and Slurm's accounting database.
     ///
-    /// Partitions become queues, features become node labels, and accounts become tenants with their own queues. The
-    /// command lists every setting that has no counterpart. It never removes nodes or queues, and existing nodes only
-    /// gain labels.
+    /// Partitions become queues, features become node labels, and accounts become teams. The command lists every setting
+    /// that has no counterpart. It removes nothing, and lists the existing limits and members that the files do not have.
+    /// Existing nodes only gain labels.
     #[command(after_help = "Example:\n  rowen import slurm slurm.conf accounts.cfg --dry-run")]
     Slurm(SlurmArgs),
 }
@@ -49,7 +58,10 @@ pub(crate) struct SlurmArgs {
     /// Import only these partitions and their nodes [default: all]
     #[arg(long, value_name = "NAME,…", value_delimiter = ',')]
     partition: Vec<String>,
-    /// Print the result without contacting a cluster.
+    /// Convert the accounts to teams even if they are tenants in this cluster, and list the tokens to replace.
+    #[arg(long, requires = "dump")]
+    teams: bool,
+    /// Print the result for a new cluster, without contacting one.
     #[arg(long)]
     dry_run: bool,
     /// Also write the imported nodes to a fabric file.
@@ -59,14 +71,17 @@ pub(crate) struct SlurmArgs {
 
 /// `import …`.
 pub(super) fn run(global: &GlobalArgs, ImportVerb::Slurm(args): ImportVerb) -> Outcome {
-    let files =
-        SiteFiles { conf: &args.conf, dump: args.dump.as_deref(), partitions: &args.partition };
     let read = |path: &Path| {
         rowen_text::read(&path.to_string_lossy(), MAX_BYTES as u64).map(rowen_text::without_fences)
     };
-    let mut site = convert_site(files, &read)?;
+    let convert = |accounts| {
+        let (conf, dump, partitions) = (&args.conf, args.dump.as_deref(), &args.partition);
+        convert_site(SiteFiles { conf, dump, partitions, accounts }, &read)
+    };
+    let mut site = convert(AccountsAs::Teams)?;
     // A dry run must find the same invalid settings as a real import.
     queue_specs(&site.queues, BTreeMap::new())?;
+    teams::check(&site)?;
     let inventory = Inventory::from_record(&site.fabric);
     let preview = view(&site, &inventory, true)?;
     if let Some(path) = &args.to {
@@ -82,22 +97,51 @@ pub(super) fn run(global: &GlobalArgs, ImportVerb::Slurm(args): ImportVerb) -> O
         return print(&preview);
     }
     client(global, async |session| {
-        apply(&mut session.client, &mut site).await?;
-        print(&view(&site, &inventory, false)?)
+        let client = &mut session.client;
+        let queues = client.list_queues(ListQueuesRequest {}).await?.queues.into_iter();
+        let queues: Specs =
+            queues.filter_map(|queue| queue.spec).map(|spec| (spec.name.clone(), spec)).collect();
+        let accounts = teams::Accounts::read(client, &queues).await?;
+        if !args.teams && accounts.are_tenants(&site) {
+            site = convert(AccountsAs::Tenants)?;
+        }
+        let tokens_to_replace = accounts.tokens_of(&site);
+        let mut kept = kept_limits(&site, &queues)?;
+        apply(client, &mut site, queues).await?;
+        kept.extend(accounts.apply(client, &mut site, args.teams).await?);
+        print(&SlurmImportView { kept, tokens_to_replace, ..view(&site, &inventory, false)? })
     })
 }
 
-async fn apply(client: &mut Client, site: &mut Site) -> Result<()> {
+/// The existing limits of the imported queues that the import does not replace.
+fn kept_limits(site: &Site, existing: &Specs) -> Result<Vec<String>> {
+    let mut kept = Vec::new();
+    for queue in &site.queues {
+        let Some(old) = existing.get(&queue.name) else { continue };
+        let options = queue.kept_from(&queue_spec_from_proto(old.clone())?).options();
+        kept.extend(
+            (!options.is_empty()).then(|| format!("queue {}: {}", queue.name, options.join(" "))),
+        );
+    }
+    Ok(kept)
+}
+
+async fn apply(client: &mut Client, site: &mut Site, mut existing: Specs) -> Result<()> {
     let current = client.get_fabric(GetFabricRequest {}).await?.fabric;
     let current = match current.filter(|fabric| !fabric.nodes.is_empty()) {
         Some(fabric) => fabric_from_proto(fabric)?,
         None => FabricRecord::default(),
     };
-    let existing = client.list_queues(ListQueuesRequest {}).await?.queues.into_iter();
-    let existing = existing.filter_map(|queue| queue.spec).map(|spec| (spec.name.clone(), spec));
-    let existing: BTreeMap<String, QueueSpec> = existing.collect();
     for queue in &mut site.queues {
-        if let Some(spec) = existing.get(&queue.name) {
+        if let Some(spec) = existing.get_mut(&queue.name) {
+            // A tenant's queue would reject the jobs of the team that replaces the tenant.
+            if site
+                .teams
+                .iter()
+                .any(|team| team.account.name == spec.tenant && team.account.name != DEFAULT_QUEUE)
+            {
+                spec.tenant.clear();
+            }
             queue
                 .keep_access(spec.policy.as_ref().map_or(&[][..], |policy| &policy.allow_accounts));
         }
@@ -117,14 +161,11 @@ async fn apply(client: &mut Client, site: &mut Site) -> Result<()> {
     Ok(())
 }
 
-/// Keeps the queue `default` off the nodes of newly closed partitions, unless it already selects its nodes. Jobs could
+/// Keeps the queue `default` off the nodes of newly restricted partitions, unless it already selects its nodes. Jobs could
 /// otherwise reach those nodes by naming no queue.
-fn confined_default(
-    site: &mut Site,
-    existing: &BTreeMap<String, QueueSpec>,
-) -> Result<Option<QueueSpec>> {
+fn confined_default(site: &mut Site, existing: &Specs) -> Result<Option<QueueSpec>> {
     let is_closing =
-        |queue: &SiteQueue| queue.restriction.is_some() && !existing.contains_key(&queue.name);
+        |queue: &SiteQueue| queue.is_restricted() && !existing.contains_key(&queue.name);
     let spec = existing.get(DEFAULT_QUEUE).cloned().unwrap_or_default();
     let is_confined = !spec.parent.is_empty()
         || !spec.labels.is_empty()
@@ -137,17 +178,15 @@ fn confined_default(
          `rowen queue set default --nodes none`"
     ));
     let rule = LabelRule { key: CLOSED_LABEL.into(), test: "missing".into(), values: Vec::new() };
-    let spec = changed(spec, &QueueSetArgs::parse(vec![DEFAULT_QUEUE.to_owned()])?);
+    let spec = changed(spec, &parse_words::<QueueSetArgs>(vec![DEFAULT_QUEUE.to_owned()])?);
     Ok(Some(QueueSpec { labels: vec![rule], ..spec }))
 }
 
 /// The validated settings of each queue. Existing queues keep the settings that the import does not determine.
-fn queue_specs(
-    queues: &[SiteQueue],
-    mut existing: BTreeMap<String, QueueSpec>,
-) -> Result<Vec<QueueSpec>> {
+fn queue_specs(queues: &[SiteQueue], mut existing: Specs) -> Result<Vec<QueueSpec>> {
     let mut spec = |queue: &SiteQueue| -> Result<QueueSpec> {
-        let args = QueueSetArgs::parse([vec![queue.name.clone()], queue.options()].concat())?;
+        let args =
+            parse_words::<QueueSetArgs>([vec![queue.name.clone()], queue.options()].concat())?;
         let spec = changed(existing.remove(&queue.name).unwrap_or_default(), &args);
         queue_spec_from_proto(spec.clone())?.validate()?;
         Ok(spec)
@@ -168,7 +207,16 @@ fn view(site: &Site, inventory: &Inventory, dry_run: bool) -> Result<SlurmImport
         name: tenant.name.clone(),
         users: tenant.users.iter().cloned().collect(),
     });
+    let teams = site.teams.iter().map(|team| ImportedTeamView {
+        name: team.account.name.clone(),
+        members: team.members.iter().cloned().collect(),
+        leads: team.leads.iter().cloned().collect(),
+        options: team.options(),
+    });
     Ok(SlurmImportView {
+        teams: teams.collect(),
+        kept: Vec::new(),
+        tokens_to_replace: Vec::new(),
         dry_run,
         found: FoundView::new(inventory).context("the imported fabric is invalid")?,
         queues: queues.collect(),

@@ -1,4 +1,4 @@
-//! Joins this machine to a cluster with a token, before `agent` or `serve` starts.
+//! Joins this machine to a cluster with a token, before `agent`, `login-node` or `serve` starts.
 //!
 //! The token's secret is sent only through [`Pinned`], whose client trusts nothing but the CA that the token names.
 
@@ -9,13 +9,14 @@ use std::{env, fs};
 use anyhow::{Context as _, Result, bail};
 use clap::Args;
 use rowen_api::v1::{
-    GetAuthorityRequest, JoinNodeRequest, JoinReplicaRequest,
+    GetAuthorityRequest, JoinNodeRequest, JoinNodeResponse, JoinReplicaRequest,
     join_service_client::JoinServiceClient,
 };
 use rowen_client::{CallError, Client, Options, may_pass, now_ms};
 use rowen_tls::{
     Authority, Certificate, Connector, DEFAULT_DAYS, Identity, JoinToken, KeyDir, Role,
 };
+use sha2::{Digest as _, Sha256};
 use tempfile::TempDir;
 use tokio::time::{sleep, timeout};
 
@@ -107,6 +108,32 @@ pub(super) async fn prepare_guest(
     Ok(())
 }
 
+/// Joins a login node, unless it has joined with this token before. A new token replaces a revoked certificate.
+pub(super) async fn prepare_login_node(name: &str, dir: &Path, source: &TokenSource) -> Result<()> {
+    let (keys, has_joined) = (KeyDir(dir), Certificate::of_folder(dir).is_ok());
+    let token = match source.read()? {
+        Some(token) => token,
+        None if has_joined => return Ok(()),
+        None => bail!(UsageError(format!(
+            "this machine has not joined yet; set {VARIABLE} to a token from `rowen join-token create --role login`"
+        ))),
+    };
+    let (used, digest) = (dir.join("joined-with"), Sha256::digest(token.secret));
+    if has_joined && fs::read(&used).is_ok_and(|known| known == digest[..]) {
+        return Ok(());
+    }
+    let mut cluster =
+        Pinned::connect(&token, [keys.replicas(), token.replicas.clone()].concat(), dir).await?;
+    let (secret, signing_request) = (token.secret.into(), keys.signing_request()?);
+    let request =
+        JoinNodeRequest { secret, node: name.to_owned(), signing_request, ..Default::default() };
+    let answer = cluster.call(async |client| client.join_login_node(request.clone()).await).await?;
+    cluster.save(keys, &answer)?;
+    fs::write(&used, digest).with_context(|| format!("cannot write {}", used.display()))?;
+    tracing::info!(name, "joined the cluster as a login node");
+    Ok(())
+}
+
 /// A node that was offline while the replicas moved can find them through a newer token.
 fn add_replicas_of_token(dir: &Path, source: &TokenSource) {
     let (keys, Ok(Some(token))) = (KeyDir(dir), source.read()) else { return };
@@ -136,9 +163,7 @@ async fn join_node(config: &rowen_agent::Config, dir: &Path, token: &JoinToken) 
         guest: config.guest.is_some(),
     };
     let answer = cluster.call(async |client| client.join_node(request.clone()).await).await?;
-    keys.save_authority(&cluster.authority)?;
-    keys.save_replicas(&answer.replicas)?;
-    keys.save_certificate(&answer.certificate)?; // last, because it marks the join as complete
+    cluster.save(keys, &answer)?;
     tracing::info!(node = config.node, "joined the cluster");
     Ok(())
 }
@@ -216,6 +241,12 @@ impl Pinned {
             ..Options::default()
         });
         Ok(Pinned { client, authority, _trusted: trusted })
+    }
+
+    fn save(&self, keys: KeyDir<'_>, answer: &JoinNodeResponse) -> Result<()> {
+        keys.save_authority(&self.authority)?;
+        keys.save_replicas(&answer.replicas)?;
+        keys.save_certificate(&answer.certificate) // last, because it marks the join as complete
     }
 
     /// Repeats a call until the cluster accepts or rejects it.

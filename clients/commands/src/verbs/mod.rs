@@ -46,6 +46,7 @@ pub(crate) mod key;
 pub(crate) mod lease;
 mod log_sink;
 mod login;
+pub(crate) mod login_node;
 pub(crate) mod logs;
 pub(crate) mod market;
 pub(crate) mod member;
@@ -75,6 +76,7 @@ mod start;
 mod status;
 pub(crate) mod step;
 pub(crate) mod submit;
+pub(crate) mod team;
 pub(crate) mod tenant;
 pub(crate) mod token;
 pub(crate) mod usage_report;
@@ -100,6 +102,7 @@ pub(crate) fn run(args: RowenArgs) -> Outcome {
     if let Verb::Serve(_)
     | Verb::Agent(_)
     | Verb::Gateway(_)
+    | Verb::LoginNode(_)
     | Verb::Dev(_)
     | Verb::Demo(_)
     | Verb::Bench(_) = args.verb
@@ -139,6 +142,7 @@ pub(crate) fn run(args: RowenArgs) -> Outcome {
         Verb::Lease(verb) => client(global, async |s| lease::run(s, verb).await),
         Verb::Key(verb) => client(global, async |s| key::run(s, verb).await),
         Verb::Model(verb) => client(global, async |s| model::run(s, verb).await),
+        Verb::Team(verb) => client(global, async |s| team::run(s, verb).await),
         Verb::Tenant(verb) => client(global, async |s| tenant::run(s, verb).await),
         Verb::Invoice(args) => client(global, async |s| invoice::invoice(s, args).await),
         Verb::Usage(verb) => client(global, async |s| invoice::usage(s, verb).await),
@@ -171,6 +175,7 @@ pub(crate) fn run(args: RowenArgs) -> Outcome {
         Verb::Sim(verb) => on_all_cores(rowen_lab::sim::run(verb, sim::READERS)),
         Verb::Serve(args) => serve::run(&args),
         Verb::Agent(args) => agent::run(args, global.cluster.tls.as_deref()),
+        Verb::LoginNode(args) => login_node::run(args),
         Verb::Gateway(args) => gateway::run(args, global.cluster.options()),
         Verb::Guest(args) => guest::run(global, *args),
         Verb::Slurm(verb) => slurm::run(verb),

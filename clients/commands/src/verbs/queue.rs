@@ -1,9 +1,10 @@
 //! `queue set`, `list`, `show`, `limits` and `remove`: manage queues. Without a subcommand, `queue` lists jobs.
 
 use anyhow::Context as _;
-use clap::{Args, FromArgMatches as _, Subcommand};
+use clap::{Args, FromArgMatches, Subcommand};
 use rowen_api::v1::{
     ListLimitsRequest, ListQueuesRequest, Queue, QueueSpec, RemoveQueueRequest, SetQueueRequest,
+    SetQueueResponse,
 };
 use rowen_client::Client;
 use rowen_spec::requests::QueueRequest;
@@ -36,7 +37,7 @@ pub(crate) enum QueueVerb {
     Show(QueueNameArgs),
     /// Show the limits on jobs and GPU-hours, and what is left of them.
     ///
-    /// By default, this shows your own limits and those that all users share.
+    /// By default, this shows your own limits and those that all users share, in the queues and in your teams.
     #[command(after_help = "Example:\n  rowen queue limits research --user alice")]
     Limits(QueueLimitsArgs),
     /// Create a queue, or change an existing queue.
@@ -81,17 +82,15 @@ pub(crate) struct QueueSetArgs {
     settings: QueueRequest,
 }
 
-impl QueueSetArgs {
-    /// Parses the words after `rowen queue set`. An error is one line, without the usage text.
-    pub(super) fn parse(words: Vec<String>) -> anyhow::Result<QueueSetArgs> {
-        let command = clap::Command::new("queue set").no_binary_name(true);
-        let matches = QueueSetArgs::augment_args(command).try_get_matches_from(words);
-        matches.and_then(|matches| QueueSetArgs::from_arg_matches(&matches)).map_err(|error| {
-            let text = error.to_string();
-            let line = text.lines().next().unwrap_or_default();
-            anyhow::anyhow!("{}", line.trim_start_matches("error: "))
-        })
-    }
+/// Parses the words after a command such as `rowen queue set`. An error is one line, without the usage text.
+pub(super) fn parse_words<A: Args + FromArgMatches>(words: Vec<String>) -> anyhow::Result<A> {
+    let matches =
+        A::augment_args(clap::Command::new("set").no_binary_name(true)).try_get_matches_from(words);
+    matches.and_then(|matches| A::from_arg_matches(&matches)).map_err(|error| {
+        let text = error.to_string();
+        let line = text.lines().next().unwrap_or_default();
+        anyhow::anyhow!("{}", line.trim_start_matches("error: "))
+    })
 }
 
 /// `queue …`.
@@ -130,8 +129,7 @@ async fn limits(session: &mut Session, args: QueueLimitsArgs) -> Outcome {
     );
     let style = session.out.style();
     let done = session.print(&all, |view| queue::limits(view, style));
-    let warnings =
-        all.limits.iter().filter(|_| !args.all_users).filter_map(LimitUsageView::warning);
+    let warnings = all.rows().filter(|_| !args.all_users).filter_map(LimitUsageView::warning);
     warnings.for_each(|warning| note(&format!("warning: {warning}")));
     done
 }
@@ -145,8 +143,12 @@ async fn set(session: &mut Session, args: QueueSetArgs) -> Outcome {
     let spec = changed(before.unwrap_or_default(), &args);
     let name = args.name.as_str();
     let request = SetQueueRequest { request: None, spec: Some(spec) };
-    let index = session.client.set_queue(request).await?.index;
-    args.settings.warnings().iter().for_each(|warning| note(&format!("warning: {warning}")));
+    let SetQueueResponse { index, warnings } = session.client.set_queue(request).await?;
+    warnings
+        .iter()
+        .map(String::as_str)
+        .chain(args.settings.warnings())
+        .for_each(|warning| note(&format!("warning: {warning}")));
     let done = if new { "Added" } else { "Changed" };
     session.done(&QueueChangedView::new(name, index), &format!("{done} queue {name}."))
 }

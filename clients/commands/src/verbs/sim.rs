@@ -9,7 +9,7 @@ use rowen_server::convert::{queue_spec_from_proto, queue_spec_to_proto};
 use rowen_spec::Source;
 use rowen_topology::FabricRecord;
 
-use super::queue::{QueueSetArgs, changed};
+use super::queue::{QueueSetArgs, changed, parse_words};
 
 /// The functions that the laboratory calls for such files.
 pub(super) const READERS: Readers = Readers { fabric: read_fabric, queues: read_policy };
@@ -32,7 +32,7 @@ fn read_policy(path: &Path) -> Result<Vec<QueueChange>> {
 }
 
 fn change(line: &str) -> Result<QueueChange> {
-    let args = QueueSetArgs::parse(line.split_whitespace().map(str::to_owned).collect())?;
+    let args: QueueSetArgs = parse_words(line.split_whitespace().map(str::to_owned).collect())?;
     // Checked here, where an error can name the line. It does not depend on what the queue was before.
     queue_spec_from_proto(changed(Default::default(), &args))?;
     Ok(QueueChange {

@@ -47,7 +47,10 @@ pub(crate) struct JobSource {
     /// A script with #SBATCH lines, several nodes and no srun needs this flag or --batch.
     #[arg(long, conflicts_with = "batch")]
     no_batch: bool,
-    /// Queue to submit to [default: default]
+    /// Team to charge [default: your default team]
+    #[arg(long, value_name = "NAME")]
+    team: Option<String>,
+    /// Queue to submit to [default: the team's queue, or default]
     #[arg(long, value_name = "NAME")]
     queue: Option<String>,
     /// Number of workers [default: 1]
@@ -318,6 +321,7 @@ fn flags(args: &JobSource) -> Flags {
         workers: args.workers.or_else(|| set("workers")),
         gpus: args.gpus.or_else(|| set("resources.gpus")).or(share),
         queue: args.queue.clone().or_else(|| text("queue").map(str::to_owned)),
+        team: args.team.clone().or_else(|| text("team").map(str::to_owned)),
         is_batch: if args.batch || args.no_batch { Some(args.batch) } else { kind },
     }
 }
@@ -336,6 +340,7 @@ fn overrides(args: &JobSource) -> Vec<(&'static str, Value)> {
     let mut put = |path, value: Option<Value>| set.extend(value.map(|value| (path, value)));
     put("name", args.name.clone().map(Value::from));
     put("kind", args.batch.then(|| Value::from("batch")));
+    put("team", args.team.clone().map(Value::from));
     put("queue", args.queue.clone().map(Value::from));
     put("workers", args.workers.map(Value::from));
     put("resources.gpus", args.gpus.map(Value::from));

@@ -84,11 +84,16 @@ pub(super) async fn whoami(session: &mut Session) -> Outcome {
         let rights =
             if answer.rights.is_empty() { "none".into() } else { answer.rights.join(", ") };
         let (name, user, from) = (&answer.name, &answer.user, &answer.from);
-        Printable::lines([
+        let teams =
+            (!answer.teams.is_empty()).then(|| format!("teams: {}", answer.teams.join(", ")));
+        let expiry = rowen_views::some(answer.expires_unix_ms)
+            .map(|ms| format!("token expires: {}", crate::moment::both(ms)));
+        let lines = [
             format!("{name} at {from}{tenant}"),
             format!("user: {user}"),
             format!("rights: {rights}"),
-        ])
+        ];
+        Printable::lines(lines.into_iter().chain(teams).chain(expiry))
     })
 }
 

@@ -11,7 +11,7 @@ use crate::{exit::Outcome, output::goodput};
 /// `report`.
 #[derive(Debug, Args)]
 pub(crate) struct ReportArgs {
-    /// Columns to group by, separated by commas: month, tenant, user or queue.
+    /// Columns to group by, separated by commas: month, tenant, team, user or queue.
     #[arg(long, value_name = "COLUMNS", value_delimiter = ',', default_value = "month,user,queue")]
     by: Vec<String>,
     /// Include only this month, in UTC, for example 2026-12 or now.
@@ -26,6 +26,9 @@ pub(crate) struct ReportArgs {
     /// Include only this tenant's jobs.
     #[arg(long)]
     tenant: Option<String>,
+    /// Include only the jobs of this team, and of the teams below it.
+    #[arg(long)]
+    team: Option<String>,
     /// Include only this user's jobs.
     #[arg(long)]
     user: Option<String>,
@@ -35,11 +38,12 @@ pub(crate) struct ReportArgs {
 }
 
 pub(super) async fn run(session: &mut Session, args: ReportArgs) -> Outcome {
-    let ReportArgs { by, month, from, to, tenant, user, queue } = args;
-    let [from, to, tenant, user, queue] =
-        [from.or(month.clone()), to.or(month), tenant, user, queue].map(Option::unwrap_or_default);
+    let ReportArgs { by, month, from, to, tenant, team, user, queue } = args;
+    let [from, to, tenant, team, user, queue] =
+        [from.or(month.clone()), to.or(month), tenant, team, user, queue]
+            .map(Option::unwrap_or_default);
     let request =
-        GetReportRequest { by, from, to, tenant, user, queue: queue.clone(), cached: false };
+        GetReportRequest { by, from, to, tenant, team, user, queue: queue.clone(), cached: false };
     let report = ReportView::new(session.client.get_report(request).await?);
     // A queue that was removed can still have usage, so the name is only checked if nothing matches.
     if report.rows.is_empty() && is_unknown_queue(session, &queue).await {

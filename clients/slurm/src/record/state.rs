@@ -147,6 +147,9 @@ impl Record<'_> {
             (_, "dependency_never_satisfied") => "DependencyNeverSatisfied",
             (State::Pending, code) if code.starts_with("dependency") => "Dependency",
             (State::Pending, _) if is_throttled() => "JobArrayTaskLimit",
+            (State::Pending, "over_limit" | "over_user_limit") if self.waits_for_team() => {
+                "AssocGrpGRES"
+            }
             (State::Pending, "over_limit" | "not_lent") => "QOSGrpGRES",
             (State::Pending, "over_user_limit") => "QOSMaxGRESPerUser",
             (State::Pending, "job_limit") => self.limit_reason(),
@@ -162,6 +165,10 @@ impl Record<'_> {
             (State::Pending, _) => "Resources",
             _ => "None",
         }
+    }
+
+    fn waits_for_team(&self) -> bool {
+        self.waiting.why.iter().flat_map(|why| &why.fields).any(|field| field.name == "team")
     }
 
     /// The reason that Slurm gives for the corresponding limit of an association.

@@ -45,6 +45,7 @@ fn of_events(record: &Record<'_>, events: &[JobEvent]) -> Vec<Job> {
                     ended_ms: event.at_ms,
                     exit_code: exit_code.unwrap_or(0) as i32,
                     usage: None,
+                    attempt_limit_ms: 0,
                     ..record.job.clone()
                 });
             }

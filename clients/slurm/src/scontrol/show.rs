@@ -299,7 +299,7 @@ pub(super) async fn partitions(
                 "Hidden" = "NO"
             ),
             pairs!(
-                "MaxNodes" = "UNLIMITED",
+                "MaxNodes" = crate::nodes::most_nodes(&own, "UNLIMITED"),
                 "MaxTime" = policy::time(own.max_time_ms, "UNLIMITED"),
                 "MinNodes" = "0",
                 "LLN" = "NO",

@@ -4,236 +4,184 @@ use std::ops::RangeInclusive;
 
 use clap::Args;
 use rowen_api::v1;
-use rowen_state::{
-    model::{
-        FieldError,
-        LimitKind::{Budget, JobGpus, JobNodes, Running, Submitted},
-    },
-    scheduler::queues::JobOrder,
-};
+use rowen_state::{model::FieldError, scheduler::queues::JobOrder};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
 use super::{
-    job_limits::{self, Borrows, ForUser, GpuBudget},
-    value::{Setting, Shape, Span, cleared, gpus, ms, text_value, without_defaults},
+    limit_flags::with_limits,
+    value::{
+        Setting, Shape, Span, cleared, gpus, member_list, ms, set, text_value, without_defaults,
+    },
 };
 use crate::units::{Size, WORKER_MIB};
 
 const POLICY: &str = "Limits and defaults for jobs";
-const LIMITS: &str = "Limits on jobs and GPU-hours";
 
 text_value!(Memory(u64), |text| memory_mib(text, WORKER_MIB));
 text_value!(CpuMemory(u64), |text| memory_mib(text, 33..=*WORKER_MIB.end()));
 text_value!(DeniedAccount(String), denied_account);
 text_value!(Dollars(u64), crate::dollars);
 
-/// Settings of a queue. Omitted settings keep their values. In JSON, write null for `none`.
-#[derive(Clone, Debug, Default, Args, Deserialize, JsonSchema)]
-#[serde(default, deny_unknown_fields)]
-#[schemars(transform = without_defaults)]
-pub struct QueueRequest {
-    /// Parent queue, or `none` [default: none]
-    #[arg(long, value_name = "QUEUE")]
-    #[serde(deserialize_with = "cleared")]
-    parent: Option<Setting<String>>,
-    /// Accept only this tenant's jobs, or `none` for no restriction [default: none]
-    ///
-    /// A queue without a tenant inherits its parent's tenant.
-    #[arg(long, value_name = "TENANT")]
-    #[serde(deserialize_with = "cleared")]
-    tenant: Option<Setting<String>>,
-    /// Run the queue's jobs only on nodes with these labels, or `none` for all nodes [default: none]
-    ///
-    /// For example, site=fra matches one value, zone=a|b matches either value, and ssd matches any value.
-    #[arg(long, value_name = "LABEL[=VALUE|…]", value_delimiter = ',')]
-    #[serde(deserialize_with = "cleared")]
-    nodes: Option<Vec<String>>,
-    /// Number of GPUs guaranteed to the queue's jobs [default: 0]
-    #[arg(long = "guarantee", value_name = "GPUS")]
-    #[serde(deserialize_with = "cleared")]
-    guarantee_gpus: Option<u64>,
-    /// Whole topology domains guaranteed to the queue's jobs, or `none` [default: none]
-    ///
-    /// For example: 2xnvlink, 1xblock, or 1xblock:16 for 16 nodes in one block. The list replaces all previously
-    /// guaranteed shapes.
-    #[arg(
-        long = "guarantee-shape",
-        value_name = "COUNTxLEVEL[:NODES]|none",
-        value_delimiter = ','
-    )]
-    #[serde(deserialize_with = "cleared")]
-    guaranteed_shapes: Option<Vec<Shape>>,
-    /// Maximum number of GPUs that the queue's jobs may use, or `none` [default: none]
-    #[arg(long = "limit", value_name = "GPUS|none", value_parser = gpus)]
-    #[serde(deserialize_with = "cleared")]
-    limit_gpus: Option<Setting<u64>>,
-    /// Guarantee and limit for one GPU model, for example H100=64:128 (repeatable).
-    ///
-    /// Use H100=0:none to remove both.
-    #[arg(long, value_name = "MODEL=GPUS:GPUS")]
-    #[serde(skip)]
-    model: Vec<ModelQuota>,
-    /// Guarantees and limits for GPU models. The list replaces the previous one.
-    #[arg(skip)]
-    #[serde(deserialize_with = "cleared")]
-    by_model: Option<Vec<ModelQuota>>,
-    /// Number of unused guaranteed GPUs that other queues may borrow, or `all` [default: all]
-    #[arg(long = "lend", value_name = "GPUS|all", value_parser = lent_gpus)]
-    #[serde(deserialize_with = "cleared")]
-    lend_gpus: Option<Setting<u64>>,
-    /// Fair-share weight for GPUs that are not guaranteed to any queue [default: 1]
-    #[arg(long, value_name = "N")]
-    #[serde(deserialize_with = "cleared")]
-    weight: Option<u32>,
-    /// Scheduling order of jobs with equal priority [default: fifo]
-    ///
-    /// `fifo` starts the earliest submitted job first. `shortest` starts the job with the least remaining GPU time
-    /// first, estimated from time limits and the run times of earlier jobs.
-    #[arg(long, value_name = "fifo|shortest", value_parser = order)]
-    #[serde(deserialize_with = "cleared")]
-    order: Option<String>,
-    /// Whether jobs may preempt other jobs in this queue [default: false]
-    ///
-    /// A job may preempt jobs of lower priority. With `--order shortest`, it may also preempt longer jobs of equal
-    /// priority that write checkpoints.
-    #[arg(long, value_name = "true|false")]
-    #[serde(deserialize_with = "cleared")]
-    preempts: Option<bool>,
-    /// Highest priority that users may set, or `none`; operators may exceed it [default: none]
-    #[arg(long, value_name = "0-1000|none", value_parser = gpus)]
-    #[serde(deserialize_with = "cleared")]
-    max_priority: Option<Setting<u64>>,
-    /// Maximum number of GPUs per user in this queue, or `none` [default: none]
-    #[arg(long = "user-limit", value_name = "GPUS|none", value_parser = gpus)]
-    #[serde(deserialize_with = "cleared")]
-    user_limit_gpus: Option<Setting<u64>>,
-    /// Minimum time that a job runs before another job may preempt it [default: 0s]
-    #[arg(long, value_name = "TIME")]
-    #[serde(deserialize_with = "cleared")]
-    min_run: Option<Span>,
-    /// Longest `--tolerance` that a job may have; the cluster's default tolerance replaces the default [default: 0s]
-    ///
-    /// A value, even 0s, also caps the cluster's default tolerance. Use `none` to remove the value.
-    ///
-    /// A tolerance delays the release of a job's GPUs on an unreachable node, and therefore other queues' guarantees.
-    #[arg(long, value_name = "TIME|none")]
-    #[serde(deserialize_with = "cleared")]
-    max_tolerance: Option<Setting<Span>>,
-    /// Value of a GPU-hour of the queue's extra replicas in dollars, or `none` [default: the parent's value, or 2]
-    ///
-    /// An extra replica takes idle GPUs from fillers with a lower value, and yields them to fillers with a higher one.
-    #[arg(long, value_name = "DOLLARS")]
-    #[serde(deserialize_with = "cleared")]
-    replica_value: Option<Setting<Dollars>>,
-    /// Longest time limit that a job may request, or `none` [default: none]
-    #[arg(long, help_heading = POLICY, value_name = "TIME|none")]
-    #[serde(deserialize_with = "cleared")]
-    max_time: Option<Setting<Span>>,
-    /// Time limit of a job that has none, or `none` [default: the maximum time]
-    #[arg(long, help_heading = POLICY, value_name = "TIME|none")]
-    #[serde(deserialize_with = "cleared")]
-    default_time: Option<Setting<Span>>,
-    /// CPUs per GPU for a job that requests no CPUs, or `none` [default: none]
-    #[arg(long, help_heading = POLICY, value_name = "CPUS|none", value_parser = cpus)]
-    #[serde(deserialize_with = "cleared")]
-    default_cpus_per_gpu: Option<Setting<u32>>,
-    /// Memory per GPU for a job that requests GPUs but no memory, or `none` [default: none]
-    #[arg(long, help_heading = POLICY, value_name = "SIZE|none")]
-    #[serde(deserialize_with = "cleared")]
-    default_mem_per_gpu: Option<Setting<Memory>>,
-    /// Memory per worker for a job that requests none, unless the default per GPU applies [default: none]
-    #[arg(long, help_heading = POLICY, value_name = "SIZE|none")]
-    #[serde(deserialize_with = "cleared")]
-    default_mem_per_node: Option<Setting<Memory>>,
-    /// Memory per CPU for a job that requests none, unless another memory default applies [default: none]
-    #[arg(long, help_heading = POLICY, value_name = "SIZE|none")]
-    #[serde(deserialize_with = "cleared")]
-    default_mem_per_cpu: Option<Setting<CpuMemory>>,
-    /// Accept only the jobs of these tenants, or `all` [default: all]
-    ///
-    /// The list replaces the previous one. Jobs without a tenant have the account `default`.
-    #[arg(long, help_heading = POLICY, value_name = "ACCOUNT,…|all", value_delimiter = ',')]
-    #[serde(deserialize_with = "cleared")]
-    allow_accounts: Option<Vec<String>>,
-    /// Reject the jobs with these tenants or accounting labels, or `none` [default: none]
-    ///
-    /// The list replaces the previous one.
-    #[arg(long, help_heading = POLICY, value_name = "ACCOUNT,…|none", value_delimiter = ',')]
-    #[serde(deserialize_with = "cleared")]
-    deny_accounts: Option<Vec<DeniedAccount>>,
-    /// Warn a job when all of its GPUs have been idle for this long, or `none` [default: half of the idle limit]
-    #[arg(long, help_heading = POLICY, value_name = "TIME|none")]
-    #[serde(deserialize_with = "cleared")]
-    idle_warn: Option<Setting<Span>>,
-    /// Idle limit: cancel a job when all of its GPUs have been idle for this long, or `none` [default: none]
-    ///
-    /// This also applies to jobs that are already running. They are always warned first.
-    #[arg(long, help_heading = POLICY, value_name = "TIME|none")]
-    #[serde(deserialize_with = "cleared")]
-    idle_stop: Option<Setting<Span>>,
-    /// Assume that new jobs with at most this many GPUs save a checkpoint on notice, or `none` [default: none]
-    ///
-    /// Rowen may then move them, or start them early on GPUs that are reserved for another job. A job can opt out.
-    /// Interactive, `--no-requeue` and buyers' jobs are excluded.
-    #[arg(long, help_heading = POLICY, value_name = "GPUS|none")]
-    #[serde(deserialize_with = "cleared")]
-    checkpoint_on_notice_gpus: Option<Setting<u32>>,
-    /// Maximum number of running jobs of all users together, or `none` [default: none]
-    #[arg(long, help_heading = LIMITS, value_name = "JOBS|none")]
-    #[serde(deserialize_with = "cleared")]
-    max_running: Option<Setting<u64>>,
-    /// Maximum number of running jobs per user, or `none` [default: none]
-    #[arg(long, help_heading = LIMITS, value_name = "JOBS|none")]
-    #[serde(deserialize_with = "cleared")]
-    user_max_running: Option<Setting<u64>>,
-    /// Maximum number of waiting and running jobs of all users together, or `none` [default: none]
-    ///
-    /// Each task of an array counts as a job.
-    #[arg(long, help_heading = LIMITS, value_name = "JOBS|none")]
-    #[serde(deserialize_with = "cleared")]
-    max_submitted: Option<Setting<u64>>,
-    /// Maximum number of waiting and running jobs per user, or `none` [default: none]
-    #[arg(long, help_heading = LIMITS, value_name = "JOBS|none")]
-    #[serde(deserialize_with = "cleared")]
-    user_max_submitted: Option<Setting<u64>>,
-    /// Maximum number of GPUs of one job, or `none` [default: none]
-    #[arg(long, help_heading = LIMITS, value_name = "GPUS|none")]
-    #[serde(deserialize_with = "cleared")]
-    max_job_gpus: Option<Setting<u64>>,
-    /// Maximum number of nodes of one job, or `none` [default: none]
-    ///
-    /// Each worker counts as a node, unless the job requires all workers to be on one node.
-    #[arg(long, help_heading = LIMITS, value_name = "NODES|none")]
-    #[serde(deserialize_with = "cleared")]
-    max_job_nodes: Option<Setting<u64>>,
-    /// GPU-hours for all users together, such as 5000/month, or `none` [default: none]
-    ///
-    /// The period is `month`, `quarter` or `total`. By default, it stays as it is, or is `total` for a new budget.
-    /// Jobs with GPUs then need a time limit.
-    #[arg(long, help_heading = LIMITS, value_name = "HOURS[/PERIOD]|none")]
-    #[serde(deserialize_with = "cleared")]
-    budget: Option<Setting<GpuBudget>>,
-    /// GPU-hours for each user, such as 500/month, or `none` [default: none]
-    #[arg(long, help_heading = LIMITS, value_name = "HOURS[/PERIOD]|none")]
-    #[serde(deserialize_with = "cleared")]
-    user_budget: Option<Setting<GpuBudget>>,
-    /// Whether a job over one of these budgets waits, or borrows idle GPUs until it is preempted [default: wait]
-    #[arg(long, help_heading = LIMITS, value_name = "wait|borrow")]
-    #[serde(deserialize_with = "cleared")]
-    over_budget: Option<Setting<Borrows>>,
-    /// Other limits for one user, for example alice:gpus=4,budget=500/month (repeatable).
-    ///
-    /// The limits are `gpus`, `running`, `submitted`, `job-gpus`, `job-nodes` and `budget`. The value `none` exempts the
-    /// user, and `default` restores the queue's limit. Use USER:default to restore all. USER is a name in any tenant,
-    /// TENANT/NAME, or TENANT/* for each user of a tenant.
-    #[arg(long, help_heading = LIMITS, value_name = "USER:LIMIT=VALUE,…")]
-    #[serde(deserialize_with = "cleared")]
-    for_user: Option<Vec<ForUser>>,
-    /// The users with their own limits, each as in `for_user`. The list replaces the previous one.
-    #[arg(skip)]
-    #[serde(deserialize_with = "cleared")]
-    user_limits: Option<Vec<ForUser>>,
+with_limits! {
+    /// Settings of a queue. Omitted settings keep their values. In JSON, write null for `none`.
+    #[derive(Clone, Debug, Default, Args, Deserialize, JsonSchema)]
+    #[serde(default, deny_unknown_fields)]
+    #[schemars(transform = without_defaults)]
+    pub struct QueueRequest {
+        /// Parent queue, or `none` [default: none]
+        #[arg(long, value_name = "QUEUE")]
+        #[serde(deserialize_with = "cleared")]
+        parent: Option<Setting<String>>,
+        /// Accept only this tenant's jobs, or `none` for no restriction [default: none]
+        ///
+        /// A queue without a tenant inherits its parent's tenant.
+        #[arg(long, value_name = "TENANT")]
+        #[serde(deserialize_with = "cleared")]
+        tenant: Option<Setting<String>>,
+        /// Accept only the jobs of these users, groups and teams, or `all` [default: all]
+        ///
+        /// For example, ann,@staff,team:nlp. The list replaces the previous one, and also applies to the queues below.
+        #[arg(long, value_name = "MEMBER,…|all", value_delimiter = ',')]
+        #[serde(deserialize_with = "cleared")]
+        members: Option<Vec<String>>,
+        /// Run the queue's jobs only on nodes with these labels, or `none` for all nodes [default: none]
+        ///
+        /// For example, site=fra matches one value, zone=a|b matches either value, and ssd matches any value.
+        #[arg(long, value_name = "LABEL[=VALUE|…]", value_delimiter = ',')]
+        #[serde(deserialize_with = "cleared")]
+        nodes: Option<Vec<String>>,
+        /// Number of GPUs guaranteed to the queue's jobs [default: 0]
+        #[arg(long = "guarantee", value_name = "GPUS")]
+        #[serde(deserialize_with = "cleared")]
+        guarantee_gpus: Option<u64>,
+        /// Whole topology domains guaranteed to the queue's jobs, or `none` [default: none]
+        ///
+        /// For example: 2xnvlink, 1xblock, or 1xblock:16 for 16 nodes in one block. The list replaces all previously
+        /// guaranteed shapes.
+        #[arg(
+            long = "guarantee-shape",
+            value_name = "COUNTxLEVEL[:NODES]|none",
+            value_delimiter = ','
+        )]
+        #[serde(deserialize_with = "cleared")]
+        guaranteed_shapes: Option<Vec<Shape>>,
+        /// Maximum number of GPUs that the queue's jobs may use, or `none` [default: none]
+        #[arg(long = "limit", value_name = "GPUS|none", value_parser = gpus)]
+        #[serde(deserialize_with = "cleared")]
+        limit_gpus: Option<Setting<u64>>,
+        /// Guarantee and limit for one GPU model, for example H100=64:128 (repeatable).
+        ///
+        /// Use H100=0:none to remove both.
+        #[arg(long, value_name = "MODEL=GPUS:GPUS")]
+        #[serde(skip)]
+        model: Vec<ModelQuota>,
+        /// Guarantees and limits for GPU models. The list replaces the previous one.
+        #[arg(skip)]
+        #[serde(deserialize_with = "cleared")]
+        by_model: Option<Vec<ModelQuota>>,
+        /// Number of unused guaranteed GPUs that other queues may borrow, or `all` [default: all]
+        #[arg(long = "lend", value_name = "GPUS|all", value_parser = lent_gpus)]
+        #[serde(deserialize_with = "cleared")]
+        lend_gpus: Option<Setting<u64>>,
+        /// Fair-share weight for GPUs that are not guaranteed to any queue [default: 1]
+        #[arg(long, value_name = "N")]
+        #[serde(deserialize_with = "cleared")]
+        weight: Option<u32>,
+        /// Scheduling order of jobs with equal priority [default: fifo]
+        ///
+        /// `fifo` starts the earliest submitted job first. `shortest` starts the job with the least remaining GPU time
+        /// first, estimated from time limits and the run times of earlier jobs.
+        #[arg(long, value_name = "fifo|shortest", value_parser = order)]
+        #[serde(deserialize_with = "cleared")]
+        order: Option<String>,
+        /// Whether jobs may preempt other jobs in this queue [default: false]
+        ///
+        /// A job may preempt jobs of lower priority. With `--order shortest`, it may also preempt longer jobs of equal
+        /// priority that write checkpoints.
+        #[arg(long, value_name = "true|false")]
+        #[serde(deserialize_with = "cleared")]
+        preempts: Option<bool>,
+        /// Highest priority that users may set, or `none`; operators may exceed it [default: none]
+        #[arg(long, value_name = "0-1000|none", value_parser = gpus)]
+        #[serde(deserialize_with = "cleared")]
+        max_priority: Option<Setting<u64>>,
+        /// Maximum number of GPUs per user in this queue, or `none` [default: none]
+        #[arg(long = "user-limit", value_name = "GPUS|none", value_parser = gpus)]
+        #[serde(deserialize_with = "cleared")]
+        user_limit_gpus: Option<Setting<u64>>,
+        /// Minimum time that a job runs before another job may preempt it [default: 0s]
+        #[arg(long, value_name = "TIME")]
+        #[serde(deserialize_with = "cleared")]
+        min_run: Option<Span>,
+        /// Longest `--tolerance` that a job may have; the cluster's default tolerance replaces the default [default: 0s]
+        ///
+        /// A value, even 0s, also caps the cluster's default tolerance. Use `none` to remove the value.
+        ///
+        /// A tolerance delays the release of a job's GPUs on an unreachable node, and therefore other queues' guarantees.
+        #[arg(long, value_name = "TIME|none")]
+        #[serde(deserialize_with = "cleared")]
+        max_tolerance: Option<Setting<Span>>,
+        /// Value of a GPU-hour of the queue's extra replicas in dollars, or `none` [default: the parent's value, or 2]
+        ///
+        /// An extra replica takes idle GPUs from fillers with a lower value, and yields them to fillers with a higher one.
+        #[arg(long, value_name = "DOLLARS")]
+        #[serde(deserialize_with = "cleared")]
+        replica_value: Option<Setting<Dollars>>,
+        /// Longest time limit that a job may request, or `none` [default: none]
+        #[arg(long, help_heading = POLICY, value_name = "TIME|none")]
+        #[serde(deserialize_with = "cleared")]
+        max_time: Option<Setting<Span>>,
+        /// Time limit of a job that has none, or `none` [default: the maximum time]
+        #[arg(long, help_heading = POLICY, value_name = "TIME|none")]
+        #[serde(deserialize_with = "cleared")]
+        default_time: Option<Setting<Span>>,
+        /// CPUs per GPU for a job that requests no CPUs, or `none` [default: none]
+        #[arg(long, help_heading = POLICY, value_name = "CPUS|none", value_parser = cpus)]
+        #[serde(deserialize_with = "cleared")]
+        default_cpus_per_gpu: Option<Setting<u32>>,
+        /// Memory per GPU for a job that requests GPUs but no memory, or `none` [default: none]
+        #[arg(long, help_heading = POLICY, value_name = "SIZE|none")]
+        #[serde(deserialize_with = "cleared")]
+        default_mem_per_gpu: Option<Setting<Memory>>,
+        /// Memory per worker for a job that requests none, unless the default per GPU applies [default: none]
+        #[arg(long, help_heading = POLICY, value_name = "SIZE|none")]
+        #[serde(deserialize_with = "cleared")]
+        default_mem_per_node: Option<Setting<Memory>>,
+        /// Memory per CPU for a job that requests none, unless another memory default applies [default: none]
+        #[arg(long, help_heading = POLICY, value_name = "SIZE|none")]
+        #[serde(deserialize_with = "cleared")]
+        default_mem_per_cpu: Option<Setting<CpuMemory>>,
+        /// Accept only the jobs of these teams and tenants, or `all` [default: all]
+        ///
+        /// The list replaces the previous one. A team includes the teams below it. Jobs without a tenant also have the account `default`.
+        #[arg(long, help_heading = POLICY, value_name = "ACCOUNT,…|all", value_delimiter = ',')]
+        #[serde(deserialize_with = "cleared")]
+        allow_accounts: Option<Vec<String>>,
+        /// Reject the jobs with these teams, tenants or accounting labels, or `none` [default: none]
+        ///
+        /// The list replaces the previous one.
+        #[arg(long, help_heading = POLICY, value_name = "ACCOUNT,…|none", value_delimiter = ',')]
+        #[serde(deserialize_with = "cleared")]
+        deny_accounts: Option<Vec<DeniedAccount>>,
+        /// Warn a job when all of its GPUs have been idle for this long, or `none` [default: half of the idle limit]
+        #[arg(long, help_heading = POLICY, value_name = "TIME|none")]
+        #[serde(deserialize_with = "cleared")]
+        idle_warn: Option<Setting<Span>>,
+        /// Idle limit: cancel a job when all of its GPUs have been idle for this long, or `none` [default: none]
+        ///
+        /// This also applies to jobs that are already running. They are always warned first.
+        #[arg(long, help_heading = POLICY, value_name = "TIME|none")]
+        #[serde(deserialize_with = "cleared")]
+        idle_stop: Option<Setting<Span>>,
+        /// Assume that new jobs with at most this many GPUs save a checkpoint on notice, or `none` [default: none]
+        ///
+        /// Rowen may then move them, or start them early on GPUs that are reserved for another job. A job can opt out.
+        /// Interactive, `--no-requeue` and buyers' jobs are excluded.
+        #[arg(long, help_heading = POLICY, value_name = "GPUS|none")]
+        #[serde(deserialize_with = "cleared")]
+        checkpoint_on_notice_gpus: Option<Setting<u32>>,
+    }
 }
 
 #[derive(Clone, Debug, Deserialize, JsonSchema)]
@@ -289,25 +237,6 @@ impl QueueRequest {
                 "--max-time: 0 removes the limit, like `none`; to reject all jobs, use --allow-accounts none",
             ),
             (
-                [
-                    self.max_running,
-                    self.user_max_running,
-                    self.max_submitted,
-                    self.user_max_submitted,
-                    self.max_job_gpus,
-                    self.max_job_nodes,
-                ]
-                .iter()
-                .any(|most| matches!(most, Some(Setting(Some(0))))),
-                "a limit of 0 allows no job; to remove a limit, use `none`",
-            ),
-            (
-                [&self.budget, &self.user_budget].iter().any(
-                    |budget| matches!(budget, Some(Setting(Some(own))) if own.0.most == Some(0)),
-                ),
-                "a budget of 0 allows no job with GPUs; to remove a budget, use `none`",
-            ),
-            (
                 is_zero(self.idle_stop),
                 "--idle-stop: 0 removes the limit, like `none`; to cancel idle jobs, use a time such as 30m",
             ),
@@ -320,12 +249,14 @@ impl QueueRequest {
                 "--nodes: the queue uses only nodes with a label named all; for no restriction, use `none`",
             ),
         ];
-        checks.into_iter().filter_map(|(applies, text)| applies.then_some(text)).collect()
+        let own = checks.into_iter().filter_map(|(applies, text)| applies.then_some(text));
+        own.chain(self.limit_warnings()).collect()
     }
 
     /// The settings of the queue `name` after this request. `spec` has its previous settings.
     pub fn apply(self, name: &str, mut spec: v1::QueueSpec) -> v1::QueueSpec {
         name.clone_into(&mut spec.name);
+        self.change_limits(spec.limits.get_or_insert_default());
         set(&mut spec.parent, self.parent, |new| new.0.unwrap_or_default());
         set(&mut spec.tenant, self.tenant, |new| new.0.unwrap_or_default());
         set(&mut spec.labels, self.nodes, |rules| {
@@ -389,49 +320,8 @@ impl QueueRequest {
             accounts(&Vec::from_iter(new.into_iter().map(|name| name.0)), "none")
         });
 
-        let limits = spec.limits.get_or_insert_default();
-        let count =
-            |kind, new: Option<Setting<u64>>| (kind, new.map(|new| job_limits::count(kind, new.0)));
-        let budget = |new: Option<Setting<GpuBudget>>| {
-            (Budget, new.map(|new| new.0.map(|own| own.0).unwrap_or_default()))
-        };
-        let total = [
-            count(Running, self.max_running),
-            count(Submitted, self.max_submitted),
-            budget(self.budget),
-        ];
-        let each_user = [
-            count(Running, self.user_max_running),
-            count(Submitted, self.user_max_submitted),
-            count(JobGpus, self.max_job_gpus),
-            count(JobNodes, self.max_job_nodes),
-            budget(self.user_budget),
-        ];
-        for (all, changes) in
-            [(&mut limits.total, Vec::from(total)), (&mut limits.each_user, each_user.into())]
-        {
-            for (kind, new) in changes.into_iter().filter_map(|(kind, new)| Some((kind, new?))) {
-                job_limits::put(all, kind, new.most.is_some().then_some(new));
-            }
-        }
-        set(&mut limits.borrows_over_budget, self.over_budget, |new| {
-            new.0.is_some_and(|new| new.0)
-        });
-        if self.user_limits.is_some() {
-            limits.users.clear();
-        }
-        self.user_limits
-            .into_iter()
-            .chain(self.for_user)
-            .flatten()
-            .for_each(|change| change.0.apply(limits));
+        set(&mut spec.members, self.members, |new| Some(member_list(new, "all")));
         spec
-    }
-}
-
-fn set<T, N>(field: &mut T, new: Option<N>, convert: impl FnOnce(N) -> T) {
-    if let Some(new) = new {
-        *field = convert(new);
     }
 }
 

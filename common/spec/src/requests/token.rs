@@ -85,8 +85,8 @@ pub struct JoinTokenRequest {
     /// Name of the token in lists and in the audit log [default: a random name]
     #[arg(value_name = "NAME")]
     name: Option<String>,
-    /// Kind of machine to admit; a replica token gives full control of the cluster.
-    #[arg(long, value_name = "ROLE", default_value = "node", value_parser = ["node", "guest", "replica"])]
+    /// Kind of machine to admit; a login token works once, and a replica token gives full control of the cluster.
+    #[arg(long, value_name = "ROLE", default_value = "node", value_parser = ["node", "login", "guest", "replica"])]
     role: Option<String>,
     /// Admit only one machine, which takes over this node's name and revokes its earlier certificates.
     #[arg(long, value_name = "NODE", value_parser = clap::builder::NonEmptyStringValueParser::new())]

@@ -126,3 +126,16 @@ pub(super) fn without_defaults(schema: &mut schemars::Schema) {
         property.as_object_mut().map(|property| property.remove("default"));
     }
 }
+
+/// Changes a field if the request has a value for it.
+pub(super) fn set<T, N>(field: &mut T, new: Option<N>, convert: impl FnOnce(N) -> T) {
+    if let Some(new) = new {
+        *field = convert(new);
+    }
+}
+
+/// A list of members. It is empty if it has only the word `empty`.
+pub(super) fn member_list(names: Vec<String>, empty: &str) -> v1::MemberList {
+    let names = Vec::from_iter(names.iter().map(|name| name.trim().to_owned()));
+    v1::MemberList { names: if names == [empty] { Vec::new() } else { names } }
+}

@@ -23,6 +23,8 @@ pub struct Flags {
     pub gpus: Option<u32>,
     /// The queue.
     pub queue: Option<String>,
+    /// The team, which replaces the script's account.
+    pub team: Option<String>,
     /// Whether the script runs only once. By default, it does if it calls `srun`.
     pub is_batch: Option<bool>,
 }
@@ -123,11 +125,12 @@ impl Request<'_> {
         let text = |option| self.first().text(option).unwrap_or_default();
         let partitions = self.partitions();
         DescribeQueuesRequest {
+            uses_default_queue: partitions.is_empty(),
             queues: if partitions.is_empty() { vec!["default".to_owned()] } else { partitions },
             reservation: site_name(text("reservation")),
             only_nodes: text("nodelist").to_owned(),
             exclude_nodes: text("exclude").to_owned(),
-            tenant: site_name(text("account")),
+            tenant: self.flags.team.clone().unwrap_or_else(|| site_name(text("account"))),
             ..Default::default()
         }
     }

@@ -25,6 +25,13 @@ pub(super) fn check(options: &Options, queue: &QueueNodes) -> Result<(), Problem
         );
         return Err(options.problem(if options.has("account") { "account" } else { "" }, text));
     }
+    if queue.rejects_user {
+        let text = format!(
+            "User's group not permitted to use this partition: the members of partition {name} include neither you nor \
+             the job's account; specify another partition or account"
+        );
+        return Err(options.problem(if options.has("partition") { "partition" } else { "" }, text));
+    }
     let max_ms = queue.policy.as_ref().map_or(0, |policy| policy.max_time_ms);
     let Ok(Some(limit)) = options.read("time", values::seconds) else { return Ok(()) };
     if max_ms == 0 || limit.is_some_and(|seconds| seconds.saturating_mul(1_000) <= max_ms) {

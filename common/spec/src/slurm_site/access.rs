@@ -64,7 +64,7 @@ impl SiteQueue {
         let (name, allowed) = (&self.name, list(&self.policy.allow_accounts));
         let set = format!("rowen queue set {name} --allow-accounts");
         if allowed == NOBODY {
-            let accounts = if accounts.is_empty() { "TENANT,…".into() } else { list(accounts) };
+            let accounts = if accounts.is_empty() { "ACCOUNT,…".into() } else { list(accounts) };
             return Some(format!(
                 "queue {name} is closed, because Rowen cannot enforce {settings}; to open it, run `{set} {accounts}`"
             ));

@@ -1,8 +1,6 @@
 //! Converts accounts to tenants, and to a tree of queues with the accounts' shares and limits.
 //!
-//! A Slurm job belongs to both a partition and an account, but a Rowen job belongs to one queue. The tree is therefore
-//! separate from the partitions' queues. One queue per pair of partition and account was rejected: it would multiply
-//! each account's limit by the number of partitions, and exceed the queue limit at most sites.
+//! A tenant's job has no team, and belongs to one queue. The tree is therefore separate from the partitions' queues.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -81,16 +79,13 @@ pub(super) fn convert(
         tenants.insert(account, Tenant { name, users: BTreeSet::new() });
     }
 
-    for (account, mut user) in dump.users {
+    for (account, user) in dump.users {
         match tenants.get_mut(&account) {
             Some(tenant) => drop(tenant.users.insert(user.name.clone())),
             None if account == ROOT => {}
             None => return Err(unknown_parent(&user, &account)),
         }
-        // The users of a queue have equal shares.
-        user.take_if("Fairshare", &["1"]);
-        user.take_if("AdminLevel", &["none"]);
-        report(findings, "user", &format!("{account}/{}", user.name), user);
+        report_user(findings, &account, user);
     }
     for (name, qos) in dump.qos {
         report(findings, "QOS", &name, qos);
@@ -127,12 +122,7 @@ impl Tree<'_> {
         depth: usize,
     ) -> Result<Place, FileError> {
         self.associations.limit_account(&mut queue, account, self.findings);
-        entry.take_if("QOS", &["normal"]);
-        if entry.take_if("Fairshare", &INHERITED_SHARE) {
-            self.findings.note(&entry.name, "Fairshare=parent became the default weight of 1");
-        }
-        let share = entry.take_number::<u32>("Fairshare")?.filter(|_| queue.parent.is_some());
-        queue.weight = share.map(|share| share.clamp(1, MAX_WEIGHT));
+        queue.weight = take_weight(&mut entry, self.findings)?.filter(|_| queue.parent.is_some());
         if self.taken.contains(&queue.name) {
             while self.taken.contains(&queue.name) {
                 queue.name = names::checked(&entry, "Account", &format!("account-{}", queue.name))?;
@@ -147,6 +137,7 @@ impl Tree<'_> {
                 "some accounts have no queue, because a cluster can have {MAX_QUEUES} queues in {MAX_DEPTH} levels"
             );
             self.findings.note(&entry.name, note);
+            self.findings.omitted(&queue.name, "all");
         } else {
             self.taken.insert(queue.name.clone());
             self.queues.push(queue);
@@ -156,14 +147,31 @@ impl Tree<'_> {
     }
 }
 
-fn report(findings: &mut Findings, kind: &'static str, name: &str, mut entry: Entry) {
+pub(super) fn take_weight(
+    account: &mut Entry,
+    findings: &mut Findings,
+) -> Result<Option<u32>, FileError> {
+    if account.take_if("Fairshare", &INHERITED_SHARE) {
+        findings.note(&account.name, "Fairshare=parent became the default weight of 1");
+    }
+    Ok(account.take_number::<u32>("Fairshare")?.map(|share| share.clamp(1, MAX_WEIGHT)))
+}
+
+pub(super) fn report_user(findings: &mut Findings, account: &str, mut user: Entry) {
+    // The users of a team or a queue have equal shares.
+    user.take_if("Fairshare", &["1"]);
+    user.take_if("AdminLevel", &["none"]);
+    report(findings, "user", &format!("{account}/{}", user.name), user);
+}
+
+pub(super) fn report(findings: &mut Findings, kind: &'static str, name: &str, mut entry: Entry) {
     for key in DESCRIPTIVE {
         entry.take(key);
     }
     findings.remaining_values(kind, name, &entry);
 }
 
-fn unknown_parent(entry: &Entry, parent: &str) -> FileError {
+pub(super) fn unknown_parent(entry: &Entry, parent: &str) -> FileError {
     let text = format!("unknown account {parent}; define it with an Account line before this line");
     entry.error("Parent", text)
 }

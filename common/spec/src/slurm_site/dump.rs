@@ -24,15 +24,6 @@ pub(super) struct Dump {
     pub(super) users: Vec<(String, Entry)>,
 }
 
-impl Dump {
-    /// The QOS of an account's jobs that do not request one.
-    pub(super) fn default_qos(&self, account: &Entry) -> Option<&Entry> {
-        let name = account.get("DefaultQOS").or(account.get("QOS"))?.to_lowercase();
-        let name = if name.split(',').any(|name| name == "normal") { "normal" } else { &name };
-        self.qos.get(name)
-    }
-}
-
 pub(super) fn read(path: &Path, read: ReadFile<'_>) -> Result<Dump, FileError> {
     let text = read(path).map_err(|error| file_error(path, error))?;
     let file: Rc<Path> = path.into();
@@ -81,20 +72,37 @@ fn fill(entry: &mut Entry, text: &str) -> Result<(), FileError> {
             return Err(entry.error("", "expected Key=value after each colon"));
         };
         let (value, after) = value(entry, after)?;
-        entry.set(key.trim(), value);
+        let key = key.trim();
+        match entry.get(key).filter(|_| key.to_ascii_lowercase().contains("tres")) {
+            Some(earlier) => entry.set(key, &merged(earlier, value)),
+            None => entry.set(key, value),
+        }
         rest = after;
     }
     Ok(())
 }
 
-/// Splits off a value and the colon after it.
+/// The resources of two lists for the same setting. Slurm takes each resource from the last list that has it.
+fn merged(earlier: &str, later: &str) -> String {
+    let name = |item: &str| item.split('=').next().unwrap_or_default().trim().to_ascii_lowercase();
+    let items: BTreeMap<String, &str> =
+        earlier.split(',').chain(later.split(',')).map(|item| (name(item), item)).collect();
+    Vec::from_iter(items.into_values()).join(",")
+}
+
+/// Splits off a value, and the colon or the comment after it.
 ///
 /// `sacctmgr` escapes nothing. A quoted value can contain quotes (`'Bob's lab'`), and an unquoted value can contain
 /// colons (`gres/gpu:a100=4`, `1-00:00:00`).
 fn value<'t>(at: &Entry, text: &'t str) -> Result<(&'t str, &'t str), FileError> {
-    for (quote, end) in [('\'', "':"), ('"', "\":")] {
+    let text = text.trim_start();
+    for quote in ['\'', '"'] {
         if let Some(quoted) = text.strip_prefix(quote) {
-            let split = quoted.split_once(end).or_else(|| Some((quoted.strip_suffix(quote)?, "")));
+            let ends = |(index, _): (usize, &str)| match quoted[index + 1..].trim_start() {
+                after if after.is_empty() || after.starts_with('#') => Some((&quoted[..index], "")),
+                after => Some((&quoted[..index], after.strip_prefix(':')?)),
+            };
+            let split = quoted.match_indices(quote).find_map(ends);
             return split.ok_or_else(|| at.error("", "unterminated quote; add the closing quote"));
         }
     }
@@ -103,6 +111,7 @@ fn value<'t>(at: &Entry, text: &'t str) -> Result<(&'t str, &'t str), FileError>
         let after = &text[index + c.len_utf8()..];
         match c {
             '/' => in_gres_name |= text[..index].ends_with("gres"),
+            '#' => return Ok((text[..index].trim(), "")),
             '=' | ',' => in_gres_name = false,
             ':' if !in_gres_name && !after.starts_with(|c: char| c.is_ascii_digit()) => {
                 return Ok((text[..index].trim(), after));

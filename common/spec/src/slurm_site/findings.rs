@@ -8,8 +8,10 @@ use super::entry::Entry;
 /// The maximum number of objects that one line names.
 const NAMED: usize = 6;
 
+const OMITTED: &str = "limits that exceed the number of queues, or of users with their own limits";
+
 /// Advice for unsupported settings, by the start of the lowercase key. The first match applies.
-const ADVICE: [(&[&str], &str); 20] = [
+const ADVICE: [(&[&str], &str); 21] = [
     (&["defaulttime=0"], "the queue also accepts jobs without a time limit"),
     (&["maxwall"], "limit the time of a queue's jobs with `rowen queue set --max-time`"),
     (
@@ -50,7 +52,8 @@ const ADVICE: [(&[&str], &str); 20] = [
     ),
     (&["killwait"], "a job has 120 seconds between SIGTERM and SIGKILL"),
     (&["overtimelimit"], "a job receives SIGTERM at its time limit"),
-    (&["adminlevel", "coordinator"], "grant roles with `rowen token create --role`"),
+    (&["adminlevel"], "grant roles with `rowen token create --role`"),
+    (&["coordinator"], "only a member can lead a team; see `rowen team set --leads`"),
 ];
 
 #[derive(Debug, Default)]
@@ -75,6 +78,11 @@ impl Findings {
         let group = self.unsupported.entry((kind, key.to_ascii_lowercase()));
         let (_, names) = group.or_insert_with(|| (key.to_owned(), BTreeSet::new()));
         names.extend((!name.is_empty()).then(|| name.to_owned()));
+    }
+
+    /// Reports that a queue or team has no room for a user's limits.
+    pub(super) fn omitted(&mut self, holder: &str, user: &str) {
+        self.unsupported("user", &format!("{holder}: {user}"), OMITTED);
     }
 
     /// Reports all settings of an entry that the conversion has not removed.
@@ -125,7 +133,8 @@ fn advice(key: &str) -> Option<&'static str> {
 }
 
 fn is_limit(key: &str) -> bool {
-    ["grp", "max", "min"].iter().any(|start| key.to_ascii_lowercase().starts_with(start))
+    key == OMITTED
+        || ["grp", "max", "min"].iter().any(|start| key.to_ascii_lowercase().starts_with(start))
 }
 
 fn listed(names: &BTreeSet<String>, most: usize) -> String {

@@ -127,20 +127,28 @@ fn take_resources(
 }
 
 /// The period of all budgets, from the settings of `slurm.conf` that reset or decay usage.
-pub(super) fn budget_period(conf: &Entry) -> LimitPeriod {
-    match conf.get("PriorityUsageResetPeriod").unwrap_or_default().to_lowercase().as_str() {
-        "monthly" => LimitPeriod::Month,
-        "quarterly" => LimitPeriod::Quarter,
-        _ => LimitPeriod::Total,
+pub(super) fn budget_period(conf: &Entry) -> Result<LimitPeriod, String> {
+    let text = conf.get("PriorityUsageResetPeriod").unwrap_or("none");
+    match text.to_lowercase().as_str() {
+        "monthly" => Ok(LimitPeriod::Month),
+        "quarterly" => Ok(LimitPeriod::Quarter),
+        "none" | "now" | "daily" | "weekly" | "yearly" => Ok(LimitPeriod::Total),
+        _ => Err(format!(
+            "PriorityUsageResetPeriod: {text:?} is not a period; use NONE, NOW, DAILY, WEEKLY, MONTHLY, QUARTERLY or YEARLY"
+        )),
     }
+}
+
+/// Whether `AccountingStorageEnforce` includes one of these checks.
+pub(super) fn enforces(conf: &Entry, checks: &[&str]) -> bool {
+    let list = conf.get("AccountingStorageEnforce").unwrap_or_default().to_lowercase();
+    list.split(',').map(str::trim).any(|word| word == "all" || checks.contains(&word))
 }
 
 /// Says where the converted limits are stricter than at the Slurm site.
 pub(super) fn differences(conf: &Entry, queues: &[&QueueLimits]) -> Vec<String> {
     let setting = |key| conf.get(key).unwrap_or_default().to_lowercase();
-    let is_enforced = setting("AccountingStorageEnforce")
-        .split(',')
-        .any(|word| ["limits", "safe", "all"].contains(&word.trim()));
+    let is_enforced = enforces(conf, &["limits", "safe"]);
     let mut sets = queues.iter().flat_map(|queue| queue.users.values().chain([&queue.total]));
     let has_budget = sets.any(|set| set.contains_key(&LimitKind::Budget));
     let half_life = setting("PriorityDecayHalfLife");
@@ -157,7 +165,7 @@ pub(super) fn differences(conf: &Entry, queues: &[&QueueLimits]) -> Vec<String> 
             has_budget
                 && ["daily", "weekly", "yearly"]
                     .contains(&setting("PriorityUsageResetPeriod").as_str()),
-            "budgets are never reset, because PriorityUsageResetPeriod is neither MONTHLY nor QUARTERLY; give them a period with `rowen queue set --budget`",
+            "budgets are never reset, because PriorityUsageResetPeriod is neither MONTHLY nor QUARTERLY; give them a period with --budget",
         ),
         (
             has_budget

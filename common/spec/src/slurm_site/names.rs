@@ -8,7 +8,7 @@ use crate::{FileError, sbatch::site_name};
 const PARTITION_PREFIX: &str = "partition.";
 /// The label of the nodes that belong to a partition without access restrictions.
 pub(super) const OPEN_LABEL: &str = "open-partition";
-/// The label of the nodes whose partitions all have restrictions that Rowen cannot enforce.
+/// The label of the nodes whose partitions are all closed, or open only to some groups or accounts.
 pub const CLOSED_LABEL: &str = "closed-partition";
 
 /// The key of the label that marks the nodes of a partition. A node has one such label per partition.

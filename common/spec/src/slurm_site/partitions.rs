@@ -6,10 +6,11 @@ use std::{
     path::Path,
 };
 
-use rowen_state::scheduler::claims::LEASED_QUEUE;
+use rowen_state::scheduler::{claims::LEASED_QUEUE, teams::Member};
 use rowen_topology::NodeRecord;
 
 use super::{
+    AccountsAs,
     access::{self, NO, UNENFORCED},
     associations::Associations,
     dump::Dump,
@@ -95,7 +96,8 @@ pub(super) fn label(
     let sets: BTreeMap<&str, &Entry> = node_sets.iter().map(|set| (&*set.name, set)).collect();
     let mut is_closed_at: BTreeMap<usize, bool> = BTreeMap::new();
     for partition in partitions {
-        let is_closed = !access::unenforced(partition).is_empty();
+        let is_closed =
+            !access::unenforced(partition).is_empty() || partition.get("AllowAccounts").is_some();
         let is_open =
             !is_closed && ACCOUNT_LISTS.iter().all(|(key, _)| partition.get(key).is_none());
         let mut keys = vec![partition_label(&partition.name)];
@@ -164,22 +166,27 @@ pub(super) fn queues(
         children.entry(parent.clone()).or_default().push(account.name.clone());
     }
     for mut entry in partitions {
+        let has_teams = associations.accounts_as == AccountsAs::Teams;
+        // A tenant's user has no groups.
+        let groups = has_teams.then(|| entry.take("AllowGroups")).flatten().unwrap_or_default();
+        let groups = groups.split(',').map(str::trim).filter(|name| !name.is_empty());
         let unenforced = access::unenforced(&entry);
         let mut queue = SiteQueue {
             name: site_name(&entry.name),
             source: format!("partition {}", entry.name),
+            members: groups.map(|name| Member::Group(name).text()).collect(),
             label: Some(partition_label(&entry.name)),
             policy: policy::convert(&mut entry, defaults, &children, findings)?,
             ..SiteQueue::default()
         };
-        if queue.policy.allow_accounts.len() == 1 {
+        if !has_teams && queue.policy.allow_accounts.len() == 1 {
             queue.tenant = queue.policy.allow_accounts.first().cloned();
         }
         if entry.take_if("OverSubscribe", &["exclusive"]) {
             findings.unsupported("partition", &entry.name, "OverSubscribe=EXCLUSIVE");
         }
         let qos = entry.take("QOS").map(|name| name.to_lowercase());
-        if !associations.limit_partition(&mut queue, &entry.name, qos.as_deref(), findings) {
+        if !associations.limit_partition(&mut queue, qos.as_deref(), findings) {
             let note = "the limits of a partition's QOS were not imported, because no dump has its QOS line";
             findings.note(&entry.name, note);
         } else if let Some(qos) = qos.filter(|qos| !used_qos.insert(qos.clone())) {

@@ -136,7 +136,7 @@ fn take_ms(entry: &mut Entry, key: &str, findings: &mut Findings) -> Result<u64,
     Ok(ms)
 }
 
-/// The tenant names of the listed accounts and their subaccounts.
+/// The converted names of the listed accounts and their subaccounts.
 fn take_accounts(
     entry: &mut Entry,
     key: &str,

@@ -6,7 +6,7 @@ use rowen_state::{
     model::LimitKind,
     scheduler::{
         limits::{Limit, LimitSet, QueueLimits},
-        queues::QueuePolicy,
+        queues::{QueuePolicy, QueueSpec},
     },
 };
 
@@ -23,6 +23,8 @@ pub struct SiteQueue {
     pub parent: Option<String>,
     /// The only tenant that may submit jobs.
     pub tenant: Option<String>,
+    /// The only groups that may submit jobs, each as `@NAME`.
+    pub members: BTreeSet<String>,
     /// The key of the label that the queue's nodes have.
     pub label: Option<String>,
     /// The limit for all GPU models together.
@@ -53,16 +55,54 @@ pub struct Restriction {
 impl SiteQueue {
     /// The options of `rowen queue set` that apply these settings.
     pub fn options(&self) -> Vec<String> {
+        self.options_with(|model, gpus| format!("{model}=0:{gpus}"))
+    }
+
+    /// The limits of an existing queue or team that these settings would not replace.
+    pub fn kept_from(&self, old: &QueueSpec) -> SiteQueue {
+        let mut limits = QueueLimits::clone(&old.limits);
+        let without =
+            |old: &mut LimitSet, new: &LimitSet| old.retain(|kind, _| !new.contains_key(kind));
+        without(&mut limits.total, &self.limits.total);
+        without(&mut limits.each_user, &self.limits.each_user);
+        limits.users.retain(|user, old| {
+            self.limits.users.get(user).into_iter().for_each(|new| without(old, new));
+            !old.is_empty()
+        });
+        let is_replaced =
+            |model: &str| self.model_limits.keys().any(|new| new.eq_ignore_ascii_case(model));
+        let models = old.by_model.iter().filter(|(model, _)| !is_replaced(model));
+        SiteQueue {
+            limit_gpus: old.quota.limit_gpus.filter(|_| self.limit_gpus.is_none()),
+            user_limit_gpus: old.user_limit_gpus.filter(|_| self.user_limit_gpus.is_none()),
+            model_limits: models
+                .filter_map(|(model, quota)| Some((model.clone(), quota.limit_gpus?)))
+                .collect(),
+            limits,
+            ..SiteQueue::default()
+        }
+    }
+
+    /// Whether only some users may use the queue's nodes.
+    pub fn is_restricted(&self) -> bool {
+        self.restriction.is_some()
+            || !self.members.is_empty()
+            || !self.policy.allow_accounts.is_empty()
+    }
+
+    pub(super) fn options_with(&self, model_limit: impl Fn(&str, u64) -> String) -> Vec<String> {
+        let members = Vec::from_iter(self.members.iter().cloned()).join(",");
         let single = [
             ("--parent", self.parent.clone()),
             ("--tenant", self.tenant.clone()),
+            ("--members", Some(members).filter(|list| !list.is_empty())),
             ("--nodes", self.label.clone()),
             ("--weight", self.weight.map(|weight| weight.to_string())),
             ("--limit", self.limit_gpus.map(|gpus| gpus.to_string())),
             ("--user-limit", self.user_limit_gpus.map(|gpus| gpus.to_string())),
         ];
         let models = self.model_limits.iter();
-        let models = models.map(|(model, gpus)| ("--model", Some(format!("{model}=0:{gpus}"))));
+        let models = models.map(|(model, gpus)| ("--model", Some(model_limit(model, *gpus))));
         let options = single
             .into_iter()
             .chain(models)

@@ -1,5 +1,7 @@
 //! Tests the conversion with small configurations, generated configurations and mutations of the fuzz corpus.
 
+mod teams;
+
 use std::io;
 
 use expect_test::{Expect, expect};
@@ -11,6 +13,14 @@ use super::*;
 const CLUSTER: &str = "Cluster - 'c'\n";
 
 fn convert(files: &[(&str, &str)], partitions: &[&str]) -> Result<Site, FileError> {
+    convert_as(AccountsAs::Tenants, files, partitions)
+}
+
+fn convert_as(
+    accounts: AccountsAs,
+    files: &[(&str, &str)],
+    partitions: &[&str],
+) -> Result<Site, FileError> {
     let find = |path: &Path| files.iter().find(|(name, _)| Path::new(name) == path);
     let read = |path: &Path| {
         let (_, text) =
@@ -19,7 +29,10 @@ fn convert(files: &[(&str, &str)], partitions: &[&str]) -> Result<Site, FileErro
     };
     let dump = Some(Path::new("dump")).filter(|path| find(path).is_some());
     let partitions: Vec<String> = partitions.iter().map(|name| (*name).to_owned()).collect();
-    convert_site(SiteFiles { conf: Path::new("slurm.conf"), dump, partitions: &partitions }, &read)
+    convert_site(
+        SiteFiles { conf: Path::new("slurm.conf"), dump, partitions: &partitions, accounts },
+        &read,
+    )
 }
 
 fn check(files: &[(&str, &str)], expect: &Expect) {

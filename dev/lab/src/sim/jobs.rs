@@ -131,6 +131,7 @@ pub fn plain(workers: u32, resources: Resources) -> JobSpec {
         shape: Default::default(),
         control: Box::default(),
         account: None.into(),
+        team: None.into(),
     }
 }
 

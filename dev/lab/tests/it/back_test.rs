@@ -35,6 +35,7 @@ fn job(limit_ms: u64) -> JobSpec {
         shape: Default::default(),
         control: Box::default(),
         account: None.into(),
+        team: None.into(),
     }
 }
 

@@ -14,10 +14,11 @@ use crate::repo;
 
 /// Each file or directory of the repository, and its destination. A destination that ends with a slash is the directory
 /// that receives it.
-const FILES: [(&str, &str); 31] = [
+const FILES: [(&str, &str); 32] = [
     ("deploy/systemd/rowen.service", "lib/systemd/system/"),
     ("deploy/systemd/rowen-agent.service", "lib/systemd/system/"),
     ("deploy/systemd/rowen-gateway.service", "lib/systemd/system/"),
+    ("deploy/systemd/rowen-login.service", "lib/systemd/system/"),
     ("deploy/systemd/rowen-guest@.service", "lib/systemd/user/"),
     ("deploy/systemd/rowen.sysusers", "lib/sysusers.d/rowen.conf"),
     // Minimal systems do not install /usr/share/doc.

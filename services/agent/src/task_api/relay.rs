@@ -14,6 +14,7 @@ use axum::{
 use http_body_util::BodyExt;
 use rowen_api::{ENTER_PATH, LEADER_KEY, TASK_KEY};
 use rowen_tls::Connector;
+use tokio::sync::OwnedSemaphorePermit;
 use tonic::{
     Status,
     transport::{Channel, Endpoint},
@@ -44,10 +45,28 @@ impl Upstream {
     }
 
     /// A session gets its own connection, because a suspended client would use up the window of a shared one.
-    pub(super) fn channel(&self, is_session: bool) -> Option<Channel> {
+    pub(crate) fn channel(&self, is_session: bool) -> Option<Channel> {
         let upstream = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let (shared, endpoint, connector) = upstream.as_ref()?;
         Some(if is_session { connector.connect_lazy(endpoint) } else { shared.clone() })
+    }
+
+    /// Passes a request on. It holds its `seat` until the whole response is sent.
+    pub(crate) async fn forward(
+        &self,
+        request: Request,
+        seat: OwnedSemaphorePermit,
+    ) -> Result<Response<Body>, Status> {
+        let away = || Status::unavailable("this node is not connected to the cluster; try again");
+        let channel = self.channel(request.uri().path() == ENTER_PATH).ok_or_else(away)?;
+        let answer =
+            channel.oneshot(request.map(tonic::body::Body::new)).await.map_err(|_| away())?;
+        Ok(answer.map(|body| {
+            Body::new(body.map_frame(move |frame| {
+                let _held = &seat;
+                frame
+            }))
+        }))
     }
 }
 
@@ -63,9 +82,8 @@ pub(crate) async fn relay(
 async fn ask(
     askers: &Askers,
     upstream: &Upstream,
-    request: Request,
+    mut request: Request,
 ) -> Result<Response<Body>, Status> {
-    let mut request = request.map(tonic::body::Body::new);
     let is_session = request.uri().path() == ENTER_PATH;
     let headers = request.headers_mut();
     let secret = headers.remove(header::AUTHORIZATION);
@@ -81,15 +99,7 @@ async fn ask(
         )
     })?;
     headers.insert(TASK_KEY, HeaderValue::from_str(&asker.identity()).expect("numbers are ASCII"));
-    let away = || Status::unavailable("this node is not connected to the cluster; try again");
-    let channel = upstream.channel(is_session).ok_or_else(away)?;
-    let answer = channel.oneshot(request).await.map_err(|_| away())?;
-    let mut answer = answer.map(|body| {
-        Body::new(body.map_frame(move |frame| {
-            let _held = &seat; // The request holds its permit until the whole response is sent.
-            frame
-        }))
-    });
+    let mut answer = upstream.forward(request, seat).await?;
     answer.headers_mut().remove(LEADER_KEY); // The task cannot connect to the leader directly.
     Ok(answer)
 }

@@ -29,7 +29,7 @@ pub(super) async fn show(visit: &Visit, name: &str) -> Result<Page> {
             h1 { "Buyer " (name) }
             div.actions {
                 a.button href=(url(&["invoice"], &[("buyer", name)])) { "Invoice" }
-                (link_button("Team", &["team", name]))
+                (link_button("Members", &["members", name]))
                 @if visit.may("operate") {
                     (link_button("Edit", &["buyers", name, "edit"])) (link_button("Payment or correction", &["buyers", name, "adjust"]))
                     (action("Create an invitation", &["buyers", name, "invite"], None))

@@ -207,6 +207,7 @@ fn about(visit: &Visit, message: &v1::Job, job: &JobView) -> Markup {
             ("User", html! { (job.person.as_deref().unwrap_or_default()) }),
             ("Part of", html! { @if let Some(of) = &job.replica_of { (job_link(&of.job.to_string(), &job.spec.name)) } }),
             ("Tenant", html! { @if visit.who.tenant.is_empty() { (job.spec.tenant) } }),
+            ("Team", html! { (message.spec.as_ref().map_or("", |spec| &spec.team)) }),
             ("Queue", html! { (queue_name(&job.spec.queue)) ", priority " (job.spec.priority) }),
             ("GPUs", html! { (gpus(message)) " on " (words::count(job.spec.workers.into(), "worker")) (replicas::extra_gpus(job)) }),
             ("Tasks", html! { @if let Some(tasks) = &job.array {

@@ -158,7 +158,7 @@ pub(super) async fn show(visit: &Visit) -> Result<Page> {
             (select("State", "state", &visit.field("state").replace("canceled", "cancelled"), &STATES))
             (input("User", "user", visit.field("user"), ""))
             (input("Queue", "queue", visit.field("queue"), ""))
-            @if visit.who.tenant.is_empty() { (input("Tenant", "tenant", visit.field("tenant"), "")) }
+            @if visit.who.tenant.is_empty() { (input("Team or tenant", "tenant", visit.field("tenant"), "")) }
             label.check { input type="checkbox" name="mine" checked[!visit.field("mine").is_empty()]; "Only mine" }
             button { "Filter" }
         }

@@ -11,8 +11,15 @@ use crate::{
 };
 
 const SHOWN: usize = 100;
-const HEADINGS: [&str; 7] =
-    ["Queue", "User", ">GPUs", ">Running", ">Submitted", "GPU-hours left", ">Wasted GPU-hours"];
+const HEADINGS: [&str; 7] = [
+    "Queue or team",
+    "User",
+    ">GPUs",
+    ">Running",
+    ">Submitted",
+    "GPU-hours left",
+    ">Wasted GPU-hours",
+];
 
 /// The visitor's own limits and those that all users share, with a warning for each low budget.
 pub(super) async fn own(visit: &Visit) -> Markup {
@@ -40,13 +47,14 @@ pub(super) async fn all(visit: &Visit) -> Markup {
 async fn list(visit: &Visit, mine: bool) -> Vec<LimitUsageView> {
     let list =
         visit.call.queues().list_limits(v1::ListLimitsRequest { mine, ..Default::default() }).await;
-    list.map(|list| LimitListView::new(list.get_ref()).limits).unwrap_or_default()
+    let view = list.map(|list| LimitListView::new(list.get_ref()));
+    view.map(|view| view.team_limits.into_iter().chain(view.limits).collect()).unwrap_or_default()
 }
 
-fn rows(all: &[LimitUsageView]) -> Markup {
+pub(super) fn rows(all: &[LimitUsageView]) -> Markup {
     let row = |one: &LimitUsageView| {
         html! {
-            td { (one.queue) }
+            td { (one.holder()) }
             td { (one.user.as_deref().unwrap_or("All users")) }
             @for share in one.shares() { td.number { (share) } }
             td.wide { @if let Some(budget) = &one.budget {

@@ -5,7 +5,7 @@ use rowen_rest::Error;
 use rowen_spec::duration_text;
 use rowen_spec::requests::QueueRequest;
 use rowen_views::words;
-use rowen_views::{QueueView, some};
+use rowen_views::{QueueLimitsView, QueueView, some};
 use tonic::Status;
 
 use crate::{
@@ -28,9 +28,8 @@ fn fields(queue: &v1::Queue) -> Vec<Field> {
         |ms: Option<u64>| ms.map(duration_text),
         |all: &[String]| Some(all.join(", ")),
     );
-    let limits = &own.limits;
     let value = queue.spec.as_ref().and_then(|spec| spec.replica_value?.micros);
-    vec![
+    let mut all = vec![
         Field::heading(
             "Capacity",
             "The queue can always reclaim its guarantee. It borrows idle GPUs up to its limit, in proportion to its weight.",
@@ -44,6 +43,8 @@ fn fields(queue: &v1::Queue) -> Vec<Field> {
             .editing(list(&own.guaranteed_shapes), "none"),
         Field::heading("Access", "Who can use the queue, and on which nodes."),
         line("Parent queue", "parent", "None").editing(own.parent.as_ref(), "none"),
+        line("Members", "members", "All, or such as ann, @staff, team:nlp")
+            .editing(list(&own.members), "all"),
         line("Only for tenant", "tenant", "Any").editing(own.tenant.as_ref(), "none"),
         line("Only on nodes with labels", "nodes", "Any, or such as site=fra")
             .editing(list(&own.nodes), "none"),
@@ -85,6 +86,15 @@ fn fields(queue: &v1::Queue) -> Vec<Field> {
             "Limits on jobs and GPU-hours",
             "They include the queues below this one. With a budget, every job with GPUs needs a time limit.",
         ),
+    ];
+    all.extend(limit_fields(&own.limits));
+    all
+}
+
+/// The limits that queues and teams share.
+pub(super) fn limit_fields(limits: &QueueLimitsView) -> Vec<Field> {
+    let line = Field::line;
+    vec![
         line("Running jobs in total", "max-running", "Any").editing(limits.max_running, "none"),
         line("Running jobs for each user", "user-max-running", "Any")
             .editing(limits.user_max_running, "none"),
@@ -142,8 +152,7 @@ async fn run(visit: &Visit, form: Form, all: &[v1::Queue], edited: Option<&str>)
             let request =
                 v1::SetQueueRequest { request: visit.call.request.clone(), spec: Some(spec) };
             review(visit, Kind::SetQueue(request.clone()), effects).await?;
-            visit.call.queues().set_queue(request).await?;
-            form.done(&[])
+            form.done(&visit.call.queues().set_queue(request).await?.into_inner().warnings)
         }),
     )
     .await

@@ -15,7 +15,7 @@ use crate::{
 };
 
 /// The fields that are keys of a job file with the same name.
-const TEXT_FIELDS: [&str; 5] = ["time_limit", "queue", "container", "working_dir", "array"];
+const TEXT_FIELDS: [&str; 6] = ["time_limit", "queue", "team", "container", "working_dir", "array"];
 
 pub(super) async fn show(visit: &Visit) -> Result<Page> {
     form(visit, None, Markup::default()).await
@@ -43,6 +43,9 @@ async fn form(visit: &Visit, error: Option<&Error>, result: Markup) -> Result<Pa
                 (field("GPUs per worker", "gpus", "1"))
                 (field("Time limit", "time_limit", "None, or such as 2h"))
                 (choice(visit, ("Queue", "queue", "Default"), names))
+                @if visit.who.teams.len() > 1 || !visit.field("team").is_empty() {
+                    (choice(visit, ("Team", "team", "Default"), visit.who.teams.iter().map(String::as_str).collect()))
+                }
                 (choice(visit, ("GPU model", "gpu_model", "Any"), models))
                 (field("Working directory", "working_dir", "Your home directory"))
                 (field("Array", "array", "None, or such as 1-100%10"))

@@ -1,4 +1,4 @@
-//! The GPU time of past months by queue, tenant or user, as a page and as a file.
+//! The GPU time of past months by queue, team, tenant or user, as a page and as a file.
 
 use axum::response::IntoResponse as _;
 use maud::{Markup, html};
@@ -13,20 +13,21 @@ use crate::{
 };
 
 const SHOWN: usize = 500;
-const GROUPS: [(&str, &str); 4] = [
-    ("queue", "Team, by queue"),
+const GROUPS: [(&str, &str); 5] = [
+    ("queue", "Queue"),
     ("user", "User"),
     ("month", "Month only"),
-    ("tenant", "Team, by tenant"),
+    ("team", "Team"),
+    ("tenant", "Tenant"),
 ];
 
 async fn fetch(visit: &Visit) -> Result<ReportView> {
     let group = GROUPS.iter().find(|one| one.0 == visit.field("by")).unwrap_or(&GROUPS[0]).0;
     let mut by = vec!["month".to_owned(), group.to_owned()];
     by.dedup();
-    let [from, to, user, queue] =
-        ["from", "to", "user", "queue"].map(|name| visit.field(name).to_owned());
-    let request = v1::GetReportRequest { by, from, to, user, queue, ..Default::default() };
+    let [from, to, user, queue, team] =
+        ["from", "to", "user", "queue", "team"].map(|name| visit.field(name).to_owned());
+    let request = v1::GetReportRequest { by, from, to, user, queue, team, ..Default::default() };
     let mut report = ReportView::new(visit.call.queues().get_report(request).await?.into_inner());
     report.rows.sort_by(|one, other| (&other.month, other.gpu_ms).cmp(&(&one.month, one.gpu_ms)));
     Ok(report)
@@ -35,8 +36,9 @@ async fn fetch(visit: &Visit) -> Result<ReportView> {
 pub(super) async fn show(visit: &Visit) -> Result<Page> {
     let report = fetch(visit).await;
     let link = |path: &[&str], from: &str, to: &str| {
-        let [by, user, queue] = ["by", "user", "queue"].map(|name| (name, visit.field(name)));
-        url(path, &[by, user, queue, ("from", from), ("to", to)])
+        let [by, user, queue, team] =
+            ["by", "user", "queue", "team"].map(|name| (name, visit.field(name)));
+        url(path, &[by, user, queue, team, ("from", from), ("to", to)])
     };
     let (from, to) = (visit.field("from"), visit.field("to"));
     let periods = ["This month", "Last month"].into_iter().zip(months_until(now_ms()));
@@ -48,9 +50,10 @@ pub(super) async fn show(visit: &Visit) -> Result<Page> {
             } }
         }
         form.fields role="search" {
-            (select("Group by", "by", visit.field("by"), &GROUPS[..3 + usize::from(visit.who.tenant.is_empty())]))
+            (select("Group by", "by", visit.field("by"), &GROUPS[..3 + 2 * usize::from(visit.who.tenant.is_empty())]))
             (input("First month", "from", from, "YYYY-MM")) (input("Last month", "to", to, "YYYY-MM"))
             (input("User", "user", visit.field("user"), "")) (input("Queue", "queue", visit.field("queue"), ""))
+            @if visit.who.tenant.is_empty() { (input("Team", "team", visit.field("team"), "")) }
             button { "Show" }
         }
         @match &report {
@@ -67,12 +70,13 @@ pub(super) async fn show(visit: &Visit) -> Result<Page> {
 
 fn content(visit: &Visit, ReportView { rows, total }: &ReportView) -> Markup {
     let most = rows.iter().map(|row| row.gpu_ms).max().unwrap_or(0);
-    let hours = words::gpu_hours_number;
+    let (hours, unnamed) =
+        (words::gpu_hours_number, if visit.field("by") == "team" { "No team" } else { "All" });
     let productive = |row: &ReportRowView| row.sums.percent(row.sums.productive_gpu_ms);
     let shown = rows.iter().take(SHOWN).map(|row| html! {
         td { (row.month.as_deref().unwrap_or_default()) }
         td {
-            (row.user.as_deref().or(row.queue.as_deref().map(crate::widgets::queue_name)).or(row.tenant.as_deref()).unwrap_or("All"))
+            (row.user.as_deref().or(row.queue.as_deref().map(crate::widgets::queue_name)).or(row.tenant.as_deref()).or(row.team.as_deref()).unwrap_or(unnamed))
             @if let (Some(_), Some(tenant), "") = (&row.user, &row.tenant, &*visit.who.tenant) { " " span.muted { (tenant) } }
         }
         td.wide { (charts::bar(&words::gpu_hours(row.gpu_ms), &[("training", row.gpu_ms)], most, None)) (hours(row.gpu_ms)) }
@@ -101,14 +105,23 @@ fn content(visit: &Visit, ReportView { rows, total }: &ReportView) -> Markup {
 }
 
 pub(super) async fn download(visit: &Visit) -> Result<Reply> {
-    let header = "month tenant user queue gpu_hours productive_gpu_hours lost_gpu_hours started_jobs mean_wait_seconds";
+    let header = "month tenant user queue gpu_hours productive_gpu_hours lost_gpu_hours started_jobs mean_wait_seconds team";
     let cells = |row: ReportRowView| {
         let names = [row.month, row.tenant, row.user, row.queue]
             .map(|name| rowen_text::harmless(name.unwrap_or_default()));
         let hours =
             [row.gpu_ms, row.sums.productive_gpu_ms, row.sums.lost_gpu_ms].map(words::hours);
         let wait = row.mean_wait_ms.map(|ms| (ms / 1_000).to_string()).unwrap_or_default();
-        [&names[..], &hours, &[row.started_jobs.to_string(), wait]].concat()
+        [
+            &names[..],
+            &hours,
+            &[
+                row.started_jobs.to_string(),
+                wait,
+                rowen_text::harmless(row.team.unwrap_or_default()),
+            ],
+        ]
+        .concat()
     };
     let header: Vec<String> = header.split(' ').map(str::to_owned).collect();
     let body = rowen_text::to_csv(&header, fetch(visit).await?.rows.into_iter().map(cells)).into();

@@ -121,7 +121,7 @@ macro_rules! with_filters {
             name: String,
             /// Select only jobs in these comma-separated states, for example `queued,holding`.
             state: String,
-            /// Select only this tenant's jobs.
+            /// Select only the jobs of this tenant or team.
             tenant: String,
             /// Select only jobs in this queue.
             queue: String,

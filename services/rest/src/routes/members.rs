@@ -38,19 +38,19 @@ pub(super) fn add(api: &mut Api) {
 
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
-struct TeamOptions {
+struct BuyerOptions {
     /// The buyer. Buyers can omit it.
     tenant: String,
 }
 
-type Team = Query<TeamOptions>;
+type OfBuyer = Query<BuyerOptions>;
 
 async fn list_members(
     call: Call,
-    Query(TeamOptions { tenant }): Team,
+    Query(BuyerOptions { tenant }): OfBuyer,
     (): (),
 ) -> Result<Json<v1::ListMembersResponse>> {
-    Ok(Json(call.teams().list_members(v1::ListMembersRequest { tenant }).await?.into_inner()))
+    Ok(Json(call.members().list_members(v1::ListMembersRequest { tenant }).await?.into_inner()))
 }
 
 /// Creates an invitation for a member. Its URL is a path on any replica.
@@ -62,13 +62,13 @@ pub async fn invite_by_name(
     let code = format!("{}{}", rowen_api::INVITATION_PREFIX, hex::encode(random()?));
     let request = invite.message(tenant, &code, call.request_with(code.as_bytes()));
     let v1::MemberChanged { member, tenant, .. } =
-        call.teams().invite_member(request).await?.into_inner();
+        call.members().invite_member(request).await?.into_inner();
     Ok(MemberInvitedView { member, tenant, url: format!("/console/sign-in?code={code}") })
 }
 
 async fn invite_member(
     call: Call,
-    Query(options): Team,
+    Query(options): OfBuyer,
     Json(body): Json<InviteRequest>,
 ) -> Result<Json<MemberInvitedView>> {
     invite_by_name(&call, &options.tenant, body).await.map(Json)
@@ -76,11 +76,11 @@ async fn invite_member(
 
 async fn set_member(
     call: Call,
-    Query(options): Team,
+    Query(options): OfBuyer,
     Json(body): Json<MemberRequest>,
 ) -> Result<Json<v1::MemberChanged>> {
     let request = body.message(&options.tenant, &call.name, call.request.clone());
-    Ok(Json(call.teams().set_member(request).await?.into_inner()))
+    Ok(Json(call.members().set_member(request).await?.into_inner()))
 }
 
 /// Replaces a member's token with one that has a random secret.
@@ -93,13 +93,13 @@ pub async fn rotate(call: &Call, tenant: &str, member: &str) -> Result<TokenRota
         secret_sha256: Sha256::digest(&token).to_vec(),
     };
     let v1::MemberChanged { member, tenant, .. } =
-        call.teams().rotate_token(request).await?.into_inner();
+        call.members().rotate_token(request).await?.into_inner();
     Ok(TokenRotatedView { member, tenant, token })
 }
 
 async fn rotate_member_token(
     call: Call,
-    Query(options): Team,
+    Query(options): OfBuyer,
     (): (),
 ) -> Result<Json<TokenRotatedView>> {
     rotate(&call, &options.tenant, &call.name).await.map(Json)
@@ -107,7 +107,7 @@ async fn rotate_member_token(
 
 async fn remove_member(
     call: Call,
-    Query(TeamOptions { tenant }): Team,
+    Query(BuyerOptions { tenant }): OfBuyer,
     (): (),
 ) -> Result<Json<v1::MemberChanged>> {
     let request = v1::RemoveMemberRequest {
@@ -115,7 +115,7 @@ async fn remove_member(
         tenant,
         member: call.name.clone(),
     };
-    Ok(Json(call.teams().remove_member(request).await?.into_inner()))
+    Ok(Json(call.members().remove_member(request).await?.into_inner()))
 }
 
 async fn set_privacy(
@@ -124,5 +124,5 @@ async fn set_privacy(
     Json(body): Json<PrivacyRequest>,
 ) -> Result<Json<v1::Privacy>> {
     let request = body.message(&call.name, call.request.clone());
-    Ok(Json(call.teams().set_privacy(request).await?.into_inner()))
+    Ok(Json(call.members().set_privacy(request).await?.into_inner()))
 }

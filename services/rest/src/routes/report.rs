@@ -20,7 +20,7 @@ pub(super) fn add(api: &mut Api) {
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 struct ReportOptions {
-    /// Comma-separated columns to group by: `month`, `tenant`, `user` or `queue`. The default is `month,user,queue`.
+    /// Comma-separated columns to group by: `month`, `tenant`, `team`, `user` or `queue`. The default is `month,user,queue`.
     by: Option<String>,
     /// Include only this month, unless `from` or `to` is set.
     month: Option<String>,
@@ -30,6 +30,8 @@ struct ReportOptions {
     to: Option<String>,
     /// Include only this tenant's jobs.
     tenant: Option<String>,
+    /// Include only the jobs of this team, and of the teams below it.
+    team: Option<String>,
     /// Include only this user's jobs.
     user: Option<String>,
     /// Include only this queue's jobs.
@@ -41,10 +43,11 @@ async fn get_report(
     Query(options): Query<ReportOptions>,
     (): (),
 ) -> Result<Json<ReportView>> {
-    let ReportOptions { by, month, from, to, tenant, user, queue } = options;
+    let ReportOptions { by, month, from, to, tenant, team, user, queue } = options;
     let by = by.as_deref().unwrap_or("month,user,queue").split(',').map(str::to_owned).collect();
-    let [from, to, tenant, user, queue] =
-        [from.or(month.clone()), to.or(month), tenant, user, queue].map(Option::unwrap_or_default);
-    let request = v1::GetReportRequest { by, from, to, tenant, user, queue, cached: false };
+    let [from, to, tenant, team, user, queue] =
+        [from.or(month.clone()), to.or(month), tenant, team, user, queue]
+            .map(Option::unwrap_or_default);
+    let request = v1::GetReportRequest { by, from, to, tenant, team, user, queue, cached: false };
     Ok(Json(ReportView::new(call.queues().get_report(request).await?.into_inner())))
 }

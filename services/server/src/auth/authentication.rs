@@ -21,11 +21,12 @@ use crate::{
             Right::{
                 self, Buy, Join, ManageMembers, Operate, PlanJobs, ReadAudit, ReadCluster,
                 ReadJobs, ReadMarket, ReadUsage, RecordPayments, Replicate, Report, SchedulePods,
-                ServeModels, SubmitJobs,
+                ServeModels, SubmitJobs, Vouch,
             },
             Scope, valid_token,
         },
         session::Session,
+        unix_login::UnixLogin,
     },
 };
 
@@ -73,9 +74,27 @@ pub(super) fn authenticate(
         Some(task) if found.rights.contains(&Report) => inside_a_task(view, found, task)?,
         _ => found,
     };
+    let found = match headers.get(rowen_api::USER_KEY) {
+        Some(key) if found.rights.contains(&Vouch) => {
+            unix_user(found, UnixLogin::of_key(view, key.to_str().unwrap_or_default())?.user)
+        }
+        Some(_) => return Err("only a login node can vouch for a user"),
+        None => found,
+    };
     match found.tenant().map(|tenant| view.commerce().check_buyer(tenant)) {
         Some(Err(_)) => Err(SUSPENDED),
         _ => Ok(found),
+    }
+}
+
+/// The user for whom a login node vouches. The proof stays the machine's, so revoking that ends the user's calls.
+fn unix_user(login_node: Principal, name: &str) -> Principal {
+    Principal {
+        name: format!("user/{name}"),
+        user: User::new(None, UserKind::Person, name),
+        is_person: true,
+        rights: rights_of_token(Role::Submitter, false),
+        ..login_node
     }
 }
 
@@ -122,7 +141,18 @@ fn inside_a_task(
     let user = view.user_of_job(job);
     // Earlier releases let a submitter without a tenant name any tenant. Its tasks must not pass that on.
     let granted_tenant = (!job.user.starts_with("submitter/")).then(|| job.spec.tenant.clone());
-    Ok(Principal { name, user, is_person: true, granted_tenant, rights: TENANT, scope, ..agent })
+    let is_in_sold_job =
+        job.spec.is_leased() || allocation.is_some_and(|one| one.service.billed_to.is_some());
+    Ok(Principal {
+        name,
+        user,
+        is_person: true,
+        granted_tenant,
+        is_in_sold_job,
+        rights: TENANT,
+        scope,
+        ..agent
+    })
 }
 
 /// Whose certificate the connection has, or whose token the request has. A token counts before a certificate.
@@ -155,6 +185,7 @@ fn identify(
             rowen_tls::Role::Replica
             | rowen_tls::Role::Operator
             | rowen_tls::Role::Gateway
+            | rowen_tls::Role::Login
             | rowen_tls::Role::Kube => Scope::All,
         };
         let found =
@@ -173,6 +204,10 @@ fn identify(
                     &identity,
                     session(Proof::Certificate(identity.to_string(), issued_s)),
                 );
+            }
+            Some(Session::UnixUser(identity, issued_s, user)) => {
+                let proof = session(Proof::Certificate(identity.to_string(), issued_s));
+                return Ok(unix_user(holder(&identity, proof)?, &user));
             }
             Some(Session::Token(secret, token)) => (secret, token, session(Proof::Token(secret))),
             None => (secret, token, Proof::Token(secret)),
@@ -226,6 +261,7 @@ fn rights_of_certificate(role: rowen_tls::Role) -> &'static [Right] {
         rowen_tls::Role::Tenant => TENANT,
         rowen_tls::Role::Gateway => &[ServeModels],
         rowen_tls::Role::Kube => &[SchedulePods],
+        rowen_tls::Role::Login => &[Vouch],
     }
 }
 

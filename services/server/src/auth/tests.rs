@@ -8,7 +8,7 @@ use rowen_state::{
     command::{Command, Entry},
     commerce::{
         market::{BuyerSpec, Trade},
-        members::{TeamChange, TeamCommand},
+        members::{MemberChange, MemberCommand},
     },
     model::NodeId,
 };
@@ -242,9 +242,9 @@ fn view() -> Cluster {
     run(1_000, Command::Trade(Box::new(Trade::SetBuyer(lab))));
     for (member, is_admin) in [("member", false), ("admin", true)] {
         let (invitation, secret) = (secret(member), secret(&format!("{member} of lab")));
-        let invite = TeamChange::Invite { member: member.into(), is_admin, secret: invitation };
-        for change in [invite, TeamChange::Accept { invitation, secret }] {
-            run(1_000, Command::Team(TeamCommand { tenant: "lab".into(), change }));
+        let invite = MemberChange::Invite { member: member.into(), is_admin, secret: invitation };
+        for change in [invite, MemberChange::Accept { invitation, secret }] {
+            run(1_000, Command::Member(MemberCommand { tenant: "lab".into(), change }));
         }
     }
     let identity = "operator/eve".to_owned();

@@ -28,6 +28,10 @@ use super::{
 use crate::{
     config::Timing, core::Answer, idempotency, identity::principal::Principal, mutex::lock,
 };
+use rowen_state::model::{
+    FieldError, Wrong,
+    reasons::{Problem, TeamProblem},
+};
 
 /// One replica's access to the Raft group and to the state that it replicates.
 pub(crate) struct Log {
@@ -205,7 +209,9 @@ impl Log {
 pub(crate) fn refusal_status(refusal: &Refusal, words: Words<'_>) -> Status {
     let Told { code, sentence, .. } = words.refusal(refusal);
     let mut status = match refusal.kind() {
-        _ if *refusal == Refusal::NotAdministrator => Status::permission_denied(sentence),
+        _ if *refusal == Refusal::NotAdministrator || is_denial(refusal) => {
+            Status::permission_denied(sentence)
+        }
         Code::Invalid => Status::invalid_argument(sentence),
         Code::NotFound => Status::not_found(sentence),
         Code::Conflict => Status::failed_precondition(sentence),
@@ -214,9 +220,35 @@ pub(crate) fn refusal_status(refusal: &Refusal, words: Words<'_>) -> Status {
     };
     status.metadata_mut().insert(REASON_KEY, MetadataValue::from_static(code));
     match words.invalid_field(refusal) {
-        Some((field, problem)) => ErrorParts::of_field(field, problem).attach(status),
+        Some((field, problem)) => {
+            let (limit, is_user_limit) = match problem_of(refusal) {
+                Some(
+                    Problem::OverJobLimit { kind, of_user, .. }
+                    | Problem::Team(TeamProblem::OverLimit { kind, of_user, .. }),
+                ) => (kind.as_str().to_owned(), *of_user),
+                _ => Default::default(),
+            };
+            ErrorParts { limit, is_user_limit, ..ErrorParts::of_field(field, problem) }
+                .attach(status)
+        }
         None => status,
     }
+}
+
+fn problem_of(refusal: &Refusal) -> Option<&Problem> {
+    let Refusal::Field(FieldError { wrong: Wrong::Invalid(problem), .. }) = refusal else {
+        return None;
+    };
+    Some(problem)
+}
+
+/// Whether the caller lacks a membership.
+fn is_denial(refusal: &Refusal) -> bool {
+    use TeamProblem::{NotInQueue, NotLead, NotMember, OnlyUsers};
+    matches!(
+        problem_of(refusal),
+        Some(Problem::Team(NotMember { .. } | NotInQueue { .. } | NotLead { .. } | OnlyUsers))
+    )
 }
 
 pub(crate) fn propose_status(error: &ProposeError) -> Status {

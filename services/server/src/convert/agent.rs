@@ -67,6 +67,9 @@ fn desired_task(
                 Some((name.to_owned(), (ms? / 1_000).to_string()))
             };
             task.slurm.extend(times.into_iter().filter_map(known));
+            if let Some(team) = &*job.spec.team {
+                task.slurm.entry("SLURM_JOB_ACCOUNT".into()).or_insert_with(|| team.clone());
+            }
         }
         // A role that has no deadline of its own still reports progress for its job.
         let watched = cluster.role_of(job).map_or(job, |(whole, _)| whole);

@@ -33,6 +33,7 @@ pub(crate) fn job_spec_to_proto(
         name: spec.name.clone(),
         tenant: spec.accounted_to().to_owned(),
         queue: spec.queue.clone(),
+        team: on_wire((*spec.team).clone()),
         priority: spec.priority,
         workers: spec.roles().map_or(spec.workers, Roles::workers),
         processes_per_worker: spec.processes_per_worker,
@@ -245,6 +246,7 @@ pub(crate) fn job_to_proto(cluster: &Cluster, job: &Job, words: Words<'_>) -> v1
         usage: usage_to_proto(job.used),
         queued_indexes: Vec::new(),
         account: on_wire((*job.spec.account).clone()),
+        tenant_job: String::new(),
     }
 }
 
@@ -278,6 +280,7 @@ pub(crate) fn job_outline(cluster: &Cluster, job: &Job, words: Words<'_>) -> Opt
             name: spec.name.clone(),
             tenant: spec.accounted_to().to_owned(),
             queue: spec.queue.clone(),
+            team: on_wire((*spec.team).clone()),
             priority: spec.priority,
             workers: spec.workers,
             time_limit_ms: on_wire(spec.time_limit_ms),

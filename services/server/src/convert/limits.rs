@@ -1,6 +1,6 @@
 //! Converts the limits on jobs and GPU-hours, and reports what is left of them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use rowen_api::v1;
 use rowen_state::{
@@ -8,9 +8,10 @@ use rowen_state::{
     model::{FieldError, LimitKind, LimitPeriod},
     scheduler::{
         jobs::JobSpec,
-        limits::{Allowance, BudgetUse, Limit, LimitSet, QueueLimits},
+        limits::{Allowance, BudgetUse, Limit, LimitSet, QueueLimits, holders},
         queries::gpu_ms,
         queues::{KeptGpus, Queue},
+        teams::Teams,
     },
 };
 use rowen_views::words;
@@ -72,7 +73,7 @@ pub(crate) fn limit_usage(
         let name = &queue.spec.name;
         tenant.is_none_or(|tenant| {
             view.tenant_of_queue(name).is_none_or(|owner| owner == tenant)
-                && view.policies(name).rejected(tenant, None).is_none()
+                && view.policies(name).rejected(tenant, None, &[]).is_none()
         })
     };
     let selected = view
@@ -95,6 +96,25 @@ pub(crate) fn limit_usage(
     rows
 }
 
+/// The rows of the selected user's teams and of those above them, or else of all teams.
+pub(crate) fn team_limit_usage(
+    view: &Cluster,
+    request: &v1::ListLimitsRequest,
+    own: &str,
+) -> Vec<v1::LimitUsage> {
+    let teams = Teams::of(view);
+    let user = if request.mine { own } else { &request.user };
+    let selected = if user.is_empty() { teams.accounts().collect() } else { teams.of_user(user) };
+    let lines = selected.into_iter().flat_map(|team| teams.line(&team.spec.name));
+    let by_name = BTreeMap::from_iter(lines.map(|team| (&team.spec.name, team)));
+    let rows = |team: &Queue| {
+        let users = users(view, team, request, None, own);
+        let all = [None].into_iter().chain(users.iter().map(|user| Some(user.as_str())));
+        Vec::from_iter(all.filter_map(|user| usage(view, team, user)))
+    };
+    by_name.into_values().flat_map(rows).collect()
+}
+
 fn users(
     view: &Cluster,
     queue: &Queue,
@@ -114,7 +134,8 @@ fn users(
         .collect();
     // A user who has had no job yet is known only by the name in the request or in the settings.
     let seen: BTreeSet<String> = all.iter().map(|user| name_of(user)).collect();
-    let owner = tenant.or_else(|| view.tenant_of_queue(&queue.spec.name));
+    let is_queue = view.queues().contains(queue.id);
+    let owner = tenant.or_else(|| view.tenant_of_queue(&queue.spec.name)).filter(|_| is_queue);
     let of_settings =
         queue.spec.limits.users.keys().filter(|user| tenant.is_none() || user.contains('/'));
     for user in
@@ -134,7 +155,7 @@ fn users(
 }
 
 /// Returns `None` if no limit applies.
-fn usage(view: &Cluster, queue: &Queue, user: Option<&str>) -> Option<v1::LimitUsage> {
+pub(super) fn usage(view: &Cluster, queue: &Queue, user: Option<&str>) -> Option<v1::LimitUsage> {
     let spec = &queue.spec;
     let (most_gpus, gpus) = match user {
         Some(user) => (spec.user_limit(user), queue.user(user).gpus),
@@ -148,10 +169,12 @@ fn usage(view: &Cluster, queue: &Queue, user: Option<&str>) -> Option<v1::LimitU
         .into_iter()
         .filter_map(|kind| Some(limit_to_proto(kind, limit(kind)?)))
         .collect();
-    let Allowance { running, submitted, budget, .. } = Allowance::of(view, queue, user);
+    let Allowance { running, submitted, budget, is_of_team, .. } = Allowance::of(view, queue, user);
+    let name_if = |is_shown: bool| if is_shown { spec.name.clone() } else { String::new() };
     let ms = |us: fn(&BudgetUse) -> u128| budget.as_ref().map_or(0, |budget| gpu_ms(us(budget)));
     (!limits.is_empty()).then(|| v1::LimitUsage {
-        queue: spec.name.clone(),
+        queue: name_if(!is_of_team),
+        team: name_if(is_of_team),
         user: user.unwrap_or_default().to_owned(),
         limits,
         counts: Some(v1::LimitCounts {
@@ -181,14 +204,13 @@ pub(crate) fn budget_warnings(view: &Cluster, spec: &JobSpec) -> Vec<String> {
         let budget = one.budget.filter(|budget| {
             BudgetUse { reserved_us: budget.reserved_us + needs_us, ..*budget }.is_low()
         })?;
-        let (whose, queue) = (
-            if one.is_of_user() { "your" } else { "the shared" },
-            &view.queues().get(one.scope.0)?.spec.name,
-        );
+        let whose = if one.is_of_user() { "your" } else { "the shared" };
+        let holder = if one.is_of_team { "team" } else { "queue" };
+        let name = &holders::get(view, one.scope.0)?.spec.name;
         let [left, most, needs] =
             [budget.left_us(), budget.most_us, needs_us].map(|us| words::gpu_time(gpu_ms(us)));
         Some(format!(
-            "{whose} budget in queue {queue} is running low: this job can use {needs}, and {left} of {most} are left; see `rowen queue limits`"
+            "{whose} budget in {holder} {name} is running low: this job can use {needs}, and {left} of {most} are left; see `rowen queue limits`"
         ))
     };
     Allowance::all_for(view, spec).iter().filter(|_| needs_us > 0).filter_map(warning).collect()

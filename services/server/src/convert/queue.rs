@@ -1,12 +1,18 @@
 //! Converts queues and their guaranteed shapes.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use rowen_api::v1;
 use rowen_state::{
     Cluster,
-    model::{FieldError, GuaranteedShape},
-    scheduler::queues::{Cell, JobOrder, Queue, QueuePolicy, QueueSpec, Quota},
+    model::{FieldError, GuaranteedShape, LimitKind},
+    scheduler::{
+        jobs::JobSpec,
+        queues::{Cell, JobOrder, Queue, QueuePolicy, QueueSpec, Quota},
+    },
 };
 use rowen_topology::hostlist;
 
@@ -52,6 +58,10 @@ pub fn queue_spec_from_proto(spec: v1::QueueSpec) -> Result<QueueSpec, FieldErro
         replica_value_micros: spec.replica_value.and_then(|value| value.micros).into(),
         policy: policy_from_proto(spec.policy.unwrap_or_default()).into(),
         limits: Arc::new(limits_from_proto(spec.limits.unwrap_or_default())?).into(),
+        members: Arc::new(
+            spec.members.into_iter().flat_map(|list| list.names).collect::<BTreeSet<_>>(),
+        )
+        .into(),
     })
 }
 
@@ -84,6 +94,18 @@ pub(crate) fn queue_policy_to_proto(policy: &QueuePolicy) -> v1::QueuePolicy {
         default_memory_per_cpu_mib: policy.default_memory_per_cpu_mib,
         allow_accounts: policy.allow_accounts.iter().cloned().collect(),
         deny_accounts: policy.deny_accounts.iter().cloned().collect(),
+        max_job_nodes: 0,
+    }
+}
+
+/// A queue's policy, including what it inherits.
+pub(crate) fn effective_policy(view: &Cluster, queue: &str) -> v1::QueuePolicy {
+    let line = view.queue_line(queue).into_iter();
+    let nodes =
+        line.filter_map(|one| one.spec.limits.each_user.get(&LimitKind::JobNodes)?.most).min();
+    v1::QueuePolicy {
+        max_job_nodes: nodes.unwrap_or(0),
+        ..queue_policy_to_proto(&view.policies(queue).effective())
     }
 }
 
@@ -127,30 +149,38 @@ fn quota_to_proto((model, quota): (&str, Quota)) -> v1::Quota {
 
 /// All queues, with their use.
 pub(crate) fn queues_to_proto(view: &Cluster) -> Vec<v1::Queue> {
-    let queues = view.queues().values();
-    let mut counts: BTreeMap<&str, (u32, u32, u32)> =
-        queues.map(|queue| (queue.spec.name.as_str(), (0, 0, 0))).collect();
+    let counts = count_jobs(view, |spec| Some(&spec.queue));
+    let with_policy = |queue: &Queue| v1::Queue {
+        replica_value_micros: view.replica_value_micros(&queue.spec.name),
+        effective_policy: Some(effective_policy(view, &queue.spec.name)),
+        ..queue_to_proto(view, queue, &counts)
+    };
+    view.queues().values().map(with_policy).collect()
+}
+
+/// The waiting jobs, the running jobs and the waiting tasks of each queue or team.
+pub(super) type JobCounts<'v> = BTreeMap<&'v str, (u32, u32, u32)>;
+
+pub(super) fn count_jobs(view: &Cluster, name_of: fn(&JobSpec) -> Option<&str>) -> JobCounts<'_> {
+    let mut counts = JobCounts::new();
     for job in view.jobs().values().filter(|job| !job.state.ended()) {
-        if let Some((waiting, running, tasks)) = counts.get_mut(job.spec.queue.as_str())
+        if let Some(name) = name_of(&job.spec)
             && let Some(state) = super::cluster::counted_state(view, job)
         {
+            let (waiting, running, tasks) = counts.entry(name).or_default();
             *waiting += u32::from(state.waits());
             let own = u32::from(state.waits() && job.task_of.is_none());
             *tasks += view.task_counts(job).map_or(own, |counts| counts.queued);
             *running += u32::from(state.has_gpus());
         }
     }
-    view.queues()
-        .values()
-        .map(|queue| queue_to_proto(view, queue, counts[queue.spec.name.as_str()]))
-        .collect()
+    counts
 }
 
-fn queue_to_proto(
-    view: &Cluster,
-    queue: &Queue,
-    (jobs_queued, jobs_running, tasks_queued): (u32, u32, u32),
-) -> v1::Queue {
+/// A queue or the account of a team, without what only a queue inherits.
+pub(super) fn queue_to_proto(view: &Cluster, queue: &Queue, counts: &JobCounts<'_>) -> v1::Queue {
+    let (jobs_queued, jobs_running, tasks_queued) =
+        counts.get(&*queue.spec.name).copied().unwrap_or_default();
     let spec = &queue.spec;
     v1::Queue {
         cells: view
@@ -159,7 +189,6 @@ fn queue_to_proto(
             .collect(),
         used_gpus: queue.used_of(""),
         extra_gpus: queue.extra.values().sum(),
-        replica_value_micros: view.replica_value_micros(&queue.spec.name),
         used_by_model: queue.used.clone(),
         over: queue.over,
         spent_gpu_ms: queue.spent_at(view.now_ms()),
@@ -175,7 +204,7 @@ fn queue_to_proto(
             })
             .collect(),
         spec: Some(queue_spec_to_proto(spec)),
-        effective_policy: Some(queue_policy_to_proto(&view.policies(&spec.name).effective())),
+        ..Default::default()
     }
 }
 
@@ -203,5 +232,6 @@ pub fn queue_spec_to_proto(spec: &QueueSpec) -> v1::QueueSpec {
         replica_value: Some(v1::ReplicaValue { micros: *spec.replica_value_micros }),
         policy: Some(queue_policy_to_proto(&spec.policy)),
         limits: Some(limits_to_proto(&spec.limits)),
+        members: Some(v1::MemberList { names: spec.members.iter().cloned().collect() }),
     }
 }

@@ -5,14 +5,18 @@ use std::collections::BTreeMap;
 use jiff::{civil::Date, tz::TimeZone};
 use rowen_api::v1;
 use rowen_state::{
+    Cluster,
     model::FieldError,
-    scheduler::goodput::{Goodput, GoodputRow},
+    scheduler::{
+        goodput::{Goodput, GoodputRow},
+        teams::Teams,
+    },
 };
 use rowen_views::words;
 
 use super::wire::sums_to_proto;
 
-const COLUMNS: [&str; 4] = ["month", "tenant", "user", "queue"];
+const COLUMNS: [&str; 5] = ["month", "tenant", "team", "user", "queue"];
 /// This keeps a response below gRPC's message limit.
 const MAX_ROWS: usize = 10_000;
 
@@ -21,14 +25,16 @@ pub(crate) fn report(
     rows: &[GoodputRow],
     request: &v1::GetReportRequest,
     own: Option<&str>,
-    now_ms: u64,
+    view: &Cluster,
 ) -> Result<v1::UsageReport, FieldError> {
+    let now_ms = view.now_ms();
     let by: Vec<String> = request.by.iter().map(|name| name.trim().to_lowercase()).collect();
     if let Some(unknown) = by.iter().find(|name| !COLUMNS.contains(&name.as_str())) {
         let problem = format!("cannot group by {:?}", words::shortened(unknown, 40));
-        return Err(FieldError::new("by", problem, "use month, tenant, user or queue"));
+        return Err(FieldError::new("by", problem, "use month, tenant, team, user or queue"));
     }
-    let [month, tenant, user, queue] = COLUMNS.map(|column| by.iter().any(|name| name == column));
+    let [month, tenant, team, user, queue] =
+        COLUMNS.map(|column| by.iter().any(|name| name == column));
     let months = month_ms(&request.from, now_ms)?.unwrap_or(0)
         ..=month_ms(&request.to, now_ms)?.unwrap_or(u64::MAX);
     if months.is_empty() {
@@ -41,13 +47,21 @@ pub(crate) fn report(
             && matches(&request.tenant, &row.account)
             && matches(&request.user, &row.user)
             && matches(&request.queue, &row.queue)
+            && (matches(&request.team, &row.team)
+                || Teams::of(view).line(&row.team).any(|one| one.spec.name == request.team))
     });
     let (mut groups, mut total) = (BTreeMap::<_, Goodput>::new(), Goodput::default());
     for row in selected {
         total.add(&row.sums);
         // Users of different tenants can have the same name.
-        let names = [(tenant || user, &row.account), (user, &row.user), (queue, &row.queue)];
-        let names = names.map(|(is_shown, name)| match name.as_str() {
+        let of_team = if row.team.is_empty() { "(none)" } else { row.team.as_str() };
+        let names = [
+            (tenant || user, &*row.account),
+            (team, of_team),
+            (user, &row.user),
+            (queue, &row.queue),
+        ];
+        let names = names.map(|(is_shown, name)| match name {
             _ if !is_shown => "",
             "" => "(other)",
             name => name,
@@ -62,15 +76,16 @@ pub(crate) fn report(
     }
     Ok(v1::UsageReport {
         rows: groups.iter().map(|((month_ms, names), sums)| row(*month_ms, *names, sums)).collect(),
-        total: Some(row(None, [""; 3], &total)),
+        total: Some(row(None, [""; 4], &total)),
     })
 }
 
-fn row(month_ms: Option<u64>, names: [&str; 3], sums: &Goodput) -> v1::UsageReportRow {
-    let [tenant, user, queue] = names.map(str::to_owned);
+fn row(month_ms: Option<u64>, names: [&str; 4], sums: &Goodput) -> v1::UsageReportRow {
+    let [tenant, team, user, queue] = names.map(str::to_owned);
     v1::UsageReportRow {
         month: month_ms.map(month_text).unwrap_or_default(),
         tenant,
+        team,
         user,
         queue,
         sums: Some(sums_to_proto(sums)),

@@ -3,6 +3,7 @@
 //! Values are computed from the state at scrape time, so they cannot drift from it. As in Kueue, a job is *pending*
 //! until it receives its GPUs, and *admitted* afterward.
 
+mod accounts;
 mod goodput;
 mod latency;
 
@@ -25,7 +26,6 @@ use rowen_state::{
         accounting::Class,
         care::RepairStage,
         fillers::{Filler, FillerState},
-        limits::{Allowance, BudgetUse},
         nodes::{Duty, Liveness, Node},
     },
 };
@@ -68,7 +68,8 @@ pub(crate) fn text(view: &Cluster, replica: &ReplicaMetrics, own: &Own) -> Strin
     metrics.problems(&own.problems);
     metrics.fleet(view);
     metrics.queues(view);
-    metrics.budgets(view);
+    metrics.budgets(view, ("queue", ""), view.queues().values());
+    metrics.teams(view);
     metrics.fillers(view);
     metrics.market(view);
     metrics.hosting(view, own);
@@ -212,44 +213,6 @@ impl Metrics {
             "Number of GPUs allocated to jobs in the queue and its child queues",
             used.chain(implicit),
         );
-    }
-
-    /// A budget for all users together has an empty `user`.
-    fn budgets(&mut self, view: &Cluster) {
-        let mut all = Vec::new();
-        for queue in view.queues().values().filter(|queue| !queue.spec.limits.is_empty()) {
-            for user in Allowance::users_of(view, queue.id).into_iter().map(Some).chain([None]) {
-                let labels = vec![
-                    ("queue", queue.spec.name.clone()),
-                    ("user", user.unwrap_or_default().to_owned()),
-                ];
-                all.extend(Allowance::of(view, queue, user).budget.map(|budget| (labels, budget)));
-            }
-        }
-        let mut gauge = |name, help, gpu_us: fn(&BudgetUse) -> u128| {
-            self.gauge(
-                name,
-                help,
-                all.iter().map(|(labels, budget)| (labels.clone(), gpu_us(budget) as f64 / 1e6)),
-            );
-        };
-        gauge("budget_gpu_seconds", "GPU time of a budget for one period", |one| one.most_us);
-        gauge(
-            "budget_left_gpu_seconds",
-            "GPU time of a budget that is neither used nor reserved",
-            BudgetUse::left_us,
-        );
-        gauge("budget_used_gpu_seconds", "GPU time used in a budget's current period", |one| {
-            one.used_us
-        });
-        gauge(
-            "budget_wasted_gpu_seconds",
-            "Used GPU time that was lost to preemptions and faults",
-            |one| one.wasted_us,
-        );
-        gauge("budget_borrowed_gpu_seconds", "GPU time of jobs that ran over budget", |one| {
-            one.borrowed_us
-        });
     }
 
     fn fillers(&mut self, view: &Cluster) {

@@ -5,26 +5,48 @@
 
 use rowen_state::{
     Cluster,
-    scheduler::{claims::LEASED_QUEUE, jobs::JobSpec},
+    scheduler::{
+        claims::LEASED_QUEUE,
+        jobs::JobSpec,
+        teams::{Applicant, Teams},
+    },
 };
 use tonic::Status;
 
 use crate::identity::{principal::Principal, rights::Kind};
 
 /// Gives a job the caller's own tenant. If the job names another tenant, that name becomes its accounting label. Only
-/// operators and the pod scheduler can submit jobs for other tenants.
-pub(crate) fn assign(principal: &Principal, spec: &mut JobSpec) {
-    let tenant = tenant_for(principal, &spec.tenant).to_owned();
+/// operators and the pod scheduler can submit jobs for other tenants. The name of a team is never a tenant's.
+pub(crate) fn assign(view: &Cluster, principal: &Principal, spec: &mut JobSpec) {
+    let tenant = tenant_for(view, principal, &spec.tenant).to_owned();
     let named = std::mem::replace(&mut spec.tenant, tenant);
     *spec.account =
         Some(named).filter(|named| *named != spec.tenant && named != JobSpec::NO_TENANT);
 }
 
 /// The tenant that [`assign`] gives to a job that names `named`.
-pub(crate) fn tenant_for<'a>(principal: &'a Principal, named: &'a str) -> &'a str {
+pub(crate) fn tenant_for<'a>(view: &Cluster, principal: &'a Principal, named: &'a str) -> &'a str {
     let is_granted =
         principal.is_pod_scheduler() || principal.granted_tenant.as_deref() == Some(named);
-    if principal.kind() == Kind::Operator || is_granted { named } else { own_tenant(principal) }
+    let may_name = principal.kind() == Kind::Operator || is_granted;
+    if may_name && Teams::of(view).named(named).is_none() { named } else { own_tenant(principal) }
+}
+
+/// The queue for a job of this caller that names none.
+pub(crate) fn default_queue(view: &Cluster, principal: &Principal, spec: &JobSpec) -> String {
+    let by = principal.in_log(view);
+    Applicant::of(spec, &by.job_user(view), &by).default_queue(view).to_owned()
+}
+
+/// Rejects a team's name for a new token, buyer or queue of a tenant.
+pub(crate) fn check_tenant(view: &Cluster, tenant: &str) -> Result<(), Status> {
+    if tenant == JobSpec::NO_TENANT || Teams::of(view).named(tenant).is_none() {
+        return Ok(());
+    }
+    let problem = format!(
+        "{tenant} is a team, and its members have no tenant; omit the tenant, or choose another name"
+    );
+    Err(rowen_api::field_error(tonic::Code::InvalidArgument, "tenant", problem))
 }
 
 /// Rejects a queue that is reserved for a tenant other than the caller's. `named` is the tenant in the job.

@@ -56,6 +56,10 @@ pub(crate) enum Right {
     ManageMembers,
     /// To record payments that have a reference, up to the token's daily cap, and to refund them.
     RecordPayments,
+    /// To introduce Unix users and to relay their calls, as a login node does.
+    Vouch,
+    /// Either of two rights. A denial names only the first.
+    ReportOrVouch,
 }
 
 impl Right {
@@ -72,6 +76,9 @@ impl Right {
             Right::SubmitJobsOrSchedulePods => {
                 rights.contains(&Right::SubmitJobs) || rights.contains(&Right::SchedulePods)
             }
+            Right::ReportOrVouch => {
+                rights.contains(&Right::Report) || rights.contains(&Right::Vouch)
+            }
             Right::ManageMembers | Right::RecordPayments if rights.contains(&Right::Operate) => {
                 true
             }
@@ -83,7 +90,8 @@ impl Right {
     pub(crate) fn as_str(self) -> &'static str {
         match self {
             Right::Ask => "ask",
-            Right::Report => "report",
+            Right::Report | Right::ReportOrVouch => "report",
+            Right::Vouch => "vouch",
             Right::Replicate => "replicate",
             Right::Join => "join",
             Right::ReadJobs => "read-jobs",
@@ -171,6 +179,8 @@ pub(crate) struct Principal {
     pub(crate) is_person: bool,
     /// For a request from inside a task: the tenant that an operator has given to the task's job.
     pub(crate) granted_tenant: Option<String>,
+    /// Whether the request comes from a task that runs on a lease or is billed by the GPU-hour.
+    pub(crate) is_in_sold_job: bool,
     /// The address of a caller from outside.
     pub(crate) from: Option<IpAddr>,
     pub(crate) rights: &'static [Right],
@@ -188,6 +198,7 @@ impl Principal {
             user: User::new(None, UserKind::Person, user_of(name)),
             is_person: false,
             granted_tenant: None,
+            is_in_sold_job: false,
             from: None,
             rights: &[],
             scope: Scope::All,
@@ -202,7 +213,7 @@ impl Principal {
     }
 
     /// Whether `limits.rs` limits what it has open at once. That holds for callers who only use the cluster,
-    /// and not for the operators, replicas, agents, gateways and pod schedulers that run it.
+    /// and not for the operators, replicas, agents, login nodes, gateways and pod schedulers that run it.
     pub(crate) fn is_limited(&self) -> bool {
         let runs_it = [
             Right::Report,
@@ -210,6 +221,7 @@ impl Principal {
             Right::Operate,
             Right::ServeModels,
             Right::SchedulePods,
+            Right::Vouch,
         ];
         !self.rights.is_empty() && !self.rights.iter().any(|right| runs_it.contains(right))
     }
@@ -235,6 +247,24 @@ impl Principal {
             user,
             from: self.from.map(|from| from.to_string()),
         }
+    }
+
+    /// The name under which teams list it. `None` for a tenant's user, who is in no team.
+    pub(crate) fn member(&self) -> Option<String> {
+        (self.tenant().is_none() && !self.rights.is_empty()).then(|| self.user.text(None))
+    }
+
+    /// When its token expires, if it has presented one.
+    pub(crate) fn expires_ms(&self, view: &Cluster) -> Option<u64> {
+        Some(view.token(self.proof.secret()?)?.expires_ms)
+    }
+
+    /// The same, if that is so soon that the caller should be warned. A login lasts hours, and other tokens last weeks.
+    pub(crate) fn expires_soon_ms(&self, view: &Cluster) -> Option<u64> {
+        let Proof::Token(secret) = &self.proof else { return None };
+        let token = view.token(secret)?;
+        let warning_s = if token.login_name(secret).is_some() { 3_600 } else { 7 * 86_400 };
+        Some(token.expires_ms).filter(|ms| ms / 1_000 < unix_s() + warning_s)
     }
 
     /// A log index as this principal is told it. A tenant gets 0, because the index would show how much the others do.

@@ -2,7 +2,11 @@
 //! use at all.
 
 use rowen_planted::{Bug, planted};
-use rowen_state::{Cluster, model::UserKind, scheduler::jobs::Job};
+use rowen_state::{
+    Cluster,
+    model::UserKind,
+    scheduler::{jobs::Job, teams::Teams},
+};
 
 use crate::identity::principal::{Principal, Right};
 
@@ -78,6 +82,14 @@ impl Principal {
             return allows(Whose::Hidden);
         }
         allows(Whose::Others) || (allows(Whose::Own) && self.owns(view, job))
+    }
+
+    /// Whether this caller leads the team of a job, and may therefore cancel the job and change its priority.
+    pub(crate) fn leads(&self, view: &Cluster, job: &Job) -> bool {
+        let team = job.spec.team.as_deref().filter(|_| self.rights.contains(&Right::SubmitJobs));
+        team.is_some_and(|team| {
+            self.member().is_some_and(|own| Teams::of(view).is_lead(&own, team))
+        })
     }
 
     /// Whether this caller may read the logs of every job and filler that it can view.

@@ -22,6 +22,8 @@ pub(crate) enum Session<'v> {
     /// A certificate's identity and issue time.
     Certificate(Identity, u64),
     Token(SecretHash, &'v Token),
+    /// A login node's certificate, and the user for whom that machine has vouched.
+    UnixUser(Identity, u64, String),
 }
 
 impl<'v> Session<'v> {
@@ -40,6 +42,7 @@ impl<'v> Session<'v> {
                 let ended = "the token that opened this session has expired or was revoked";
                 Some(Session::Token(secret, valid_token(view, &secret).ok_or(ended)?))
             }
+            Some(("user", rest)) => Session::of_unix_user(rest),
             Some((issued_s, identity)) => {
                 let parsed = identity.parse().ok().zip(issued_s.parse().ok());
                 parsed.map(|(identity, issued_s)| Session::Certificate(identity, issued_s))
@@ -50,12 +53,25 @@ impl<'v> Session<'v> {
         Ok(session.filter(|session| session.owns(token)))
     }
 
+    fn of_unix_user(text: &str) -> Option<Session<'v>> {
+        let mut parts = text.splitn(3, '.');
+        let user = String::from_utf8(hex::decode(parts.next()?).ok()?).ok()?;
+        let (issued_s, identity) =
+            (parts.next()?.parse().ok()?, parts.next()?.parse::<Identity>().ok()?);
+        (identity.role == rowen_tls::Role::Login)
+            .then_some(Session::UnixUser(identity, issued_s, user))
+    }
+
     /// The text of a new secret, its hash and its token. `random` must not contain a period.
     pub(crate) fn issue(&self, random: &str, now_ms: u64) -> (String, SecretHash, Token) {
         let (holder, expires_ms) = match self {
             Session::Certificate(identity, issued_s) => {
                 (format!("{issued_s}.{identity}"), now_ms + CERTIFICATE_MS)
             }
+            Session::UnixUser(identity, issued_s, user) => (
+                format!("user.{}.{issued_s}.{identity}", hex::encode(user)),
+                now_ms + CERTIFICATE_MS,
+            ),
             Session::Token(secret, token) => {
                 (format!("token.{}", hex::encode(secret)), token.expires_ms.min(now_ms + TOKEN_MS))
             }
@@ -87,10 +103,11 @@ impl<'v> Session<'v> {
             && *token == self.token(token.name.clone(), token.expires_ms)
     }
 
-    /// A token with the holder's permissions.
+    /// A token with the holder's permissions. Those of a Unix user come from the secret, which names the user.
     fn token(&self, name: String, expires_ms: u64) -> Token {
         match self {
             Session::Token(_, token) => Token { name, expires_ms, ..(*token).clone() },
+            Session::UnixUser(..) => Token::new(name, Role::Viewer, expires_ms),
             Session::Certificate(identity, _) if identity.role == rowen_tls::Role::Operator => {
                 Token::new(name, Role::Operator, expires_ms)
             }
@@ -106,6 +123,9 @@ impl<'v> Session<'v> {
         let (name, hash) = match self {
             Session::Certificate(identity, _) => {
                 (&identity.name, Sha256::digest(identity.to_string()))
+            }
+            Session::UnixUser(identity, _, user) => {
+                (&identity.name, Sha256::digest(format!("{identity} {user}")))
             }
             Session::Token(secret, token) => (&token.name, Sha256::digest(secret)),
         };

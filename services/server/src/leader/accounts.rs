@@ -27,7 +27,9 @@ use rowen_state::{
 
 pub(crate) use self::subject::Subject;
 use super::agents::{Connection, Machine};
+use crate::identity::unix_login::is_colleagues;
 use crate::{consensus::log::Log, identity::principal::Principal, mutex::lock};
+use rowen_state::scheduler::teams::Teams;
 
 /// The leader's view of accounts during one term.
 #[derive(Default)]
@@ -138,7 +140,7 @@ fn by_rule(view: &Cluster, rule: &str, subject: &Subject) -> Result<TaskAccount,
     };
     match Accounts::of(view).tenants().get(&name) {
         None => Err(AccountClaim { account: Some(claim(view, name, party)), holder: None }),
-        Some(tenant) if tenant == party => Ok(TaskAccount::default()),
+        Some(tenant) if may_use(view, tenant, party) => Ok(TaskAccount::default()),
         Some(_) => Ok(taken(&name)),
     }
 }
@@ -159,7 +161,9 @@ fn by_default(view: &Cluster, subject: &Subject) -> Result<TaskAccount, AccountC
     if needed != AccountClaim::default() {
         return Err(needed);
     }
-    let is_own = (tenant == Some(&subject.party) && !is_unverified) || subject.is_earlier;
+    let is_own = (tenant.is_some_and(|tenant| may_use(view, tenant, &subject.party))
+        && !is_unverified)
+        || subject.is_earlier;
     Ok(match id {
         _ if is_own => TaskAccount { name, id: id.unwrap_or(0), ..Default::default() },
         Some(id) => TaskAccount { id, ..Default::default() },
@@ -168,12 +172,18 @@ fn by_default(view: &Cluster, subject: &Subject) -> Result<TaskAccount, AccountC
     })
 }
 
+/// Whether `party` may use an account that is recorded as that of `tenant`.
+fn may_use(view: &Cluster, tenant: &str, party: &str) -> bool {
+    tenant == party || (party == JobSpec::NO_TENANT && is_colleagues(view, tenant))
+}
+
 /// A colleague keeps the account with their name, even if a tenant's namesake runs a job first.
 fn claim(view: &Cluster, name: String, party: &str) -> (String, String) {
     let mut tokens = view.access().tokens().filter(|token| token.tenant.is_none());
     let mut logins = view.bindings().filter(|binding| binding.tenant.is_none());
     let is_colleague = tokens.any(|token| token.user.as_ref() == Some(&name))
-        || logins.any(|binding| binding.unix_name() == name);
+        || logins.any(|binding| binding.unix_name() == name)
+        || Teams::of(view).has_unix_login(&name);
     (name, if is_colleague { JobSpec::NO_TENANT } else { party }.to_owned())
 }
 

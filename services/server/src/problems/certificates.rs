@@ -165,7 +165,7 @@ fn presented(log: &Log) -> Vec<Presented> {
     let since_s = unix_s().saturating_sub(IN_USE_S);
     let is_wanted = |one: &Presented| match one.certificate.identity.role {
         _ if one.at_s < since_s => false,
-        Role::Operator | Role::Gateway | Role::Kube => true,
+        Role::Operator | Role::Gateway | Role::Kube | Role::Login => true,
         Role::Agent => one.certificate.expires_s < one.at_s,
         Role::Replica | Role::Tenant => false,
     };

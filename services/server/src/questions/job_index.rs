@@ -138,7 +138,7 @@ fn keys(view: &Cluster, job: &Job) -> Vec<Key> {
     };
     let mut keys =
         vec![state, Key::Queue(job.spec.queue.clone()), Key::Tenant(job.spec.tenant.clone())];
-    keys.extend(job.spec.account.iter().cloned().map(Key::Tenant));
+    keys.extend(job.spec.account.iter().chain(&*job.spec.team).cloned().map(Key::Tenant));
     keys.extend(job.task_of.map(|task| Key::Id(task.array)));
     keys.extend([job.user.clone(), view.user_of_job(job).name].map(Key::User));
     keys

@@ -9,7 +9,10 @@ use rowen_state::{
     access::{Accounts, SecretHash, ShareLogs, Token},
     command::Command,
     model::codec,
-    scheduler::secrets::{SECRET_BYTES, SecretId},
+    scheduler::{
+        secrets::{SECRET_BYTES, SecretId},
+        teams::{GroupSource, Teams},
+    },
 };
 use tokio::sync::mpsc;
 use tonic::{Request, Response, Status};
@@ -18,6 +21,7 @@ use super::shared::{Answers, answers, invalid};
 use crate::{
     convert,
     identity::{
+        account,
         login::replaced_by,
         principal::{Principal, principal},
         rights::Kind,
@@ -41,7 +45,12 @@ impl v1::access_service_server::AccessService for AccessApi {
         request: Request<v1::WhoAmIRequest>,
     ) -> Result<Response<v1::WhoAmIResponse>, Status> {
         let principal = principal(&request)?;
+        let (view, member) = (self.0.log.view(), principal.member());
+        let teams = member.iter().flat_map(|member| Teams::of(&view).of_user(member));
         Ok(Response::new(v1::WhoAmIResponse {
+            expires_unix_ms: principal.expires_ms(&view).unwrap_or(0),
+            teams: teams.map(|team| team.spec.name.clone()).collect(),
+            member: member.unwrap_or_default(),
             from: principal.from.map(|from| from.to_string()).unwrap_or_default(),
             tenant: principal.tenant().unwrap_or_default().to_owned(),
             rights: principal.rights.iter().map(|right| right.as_str().to_owned()).collect(),
@@ -71,6 +80,7 @@ impl v1::access_service_server::AccessService for AccessApi {
             )
         };
         token.validate(now_ms).map_err(invalid)?;
+        token.tenant.iter().try_for_each(|tenant| account::check_tenant(&view, tenant))?;
         let expires_unix_ms = token.expires_ms;
         let done = self.0.log.propose(&principal, id, Command::AddToken { secret, token }).await?;
         Ok(Response::new(v1::AddTokenResponse { index: done.index, expires_unix_ms }))
@@ -297,6 +307,10 @@ impl v1::access_service_server::AccessService for AccessApi {
         let user = token.acts_as(&secret);
         if view.binding_of(&user) != Some(&binding) {
             self.0.log.propose(&by, None, Command::BindUser(binding)).await?;
+        }
+        if user.tenant.is_none() {
+            let groups = (GroupSource::SignIn, person.groups.unwrap_or_default());
+            super::teams::record_groups(&self.0, &by, &user.name, groups).await?;
         }
         let oldest = replaced_by(&view, &token, &user).map(str::to_owned);
         remove_tokens(&self.0, &by, Vec::from_iter(oldest)).await?;

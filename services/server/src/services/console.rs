@@ -7,7 +7,7 @@ use rowen_state::{
     Cluster,
     access::{SecretHash, Token},
     command::Command,
-    commerce::members::{TeamChange, TeamCommand},
+    commerce::members::{MemberChange, MemberCommand},
 };
 use sha2::{Digest as _, Sha256};
 use tonic::{Request, Response, Status};
@@ -177,7 +177,7 @@ impl v1::console_service_server::ConsoleService for ConsoleApi {
         let leading = self.0.leader.require_leading()?;
         let code = random_id("link").map_err(internal)?;
         lock(&leading.links).add(&code, Grant { principal, token }, leading.clock.now_ms());
-        Ok(Response::new(v1::Link { code }))
+        Ok(Response::new(v1::Link { code, leader_addr: self.0.config.address() }))
     }
 
     async fn redeem_link(
@@ -274,14 +274,14 @@ impl ConsoleApi {
         let joins = stored.is_invitation() && stored.member().is_some();
         let commands = match stored.tenant.clone().filter(|_| joins) {
             Some(tenant) => {
-                vec![Command::Team(TeamCommand {
+                vec![Command::Member(MemberCommand {
                     tenant,
-                    change: TeamChange::Accept { invitation, secret },
+                    change: MemberChange::Accept { invitation, secret },
                 })]
             }
             None => {
                 let name = stored.name[INVITATION_PREFIX.len()..].to_owned();
-                let expires_ms = view.now_ms() + TeamCommand::TOKEN_MS;
+                let expires_ms = view.now_ms() + MemberCommand::TOKEN_MS;
                 let token = Token { name, expires_ms, ..stored.clone() };
                 vec![Command::RemoveToken(stored.name.clone()), Command::AddToken { secret, token }]
             }
@@ -303,6 +303,11 @@ impl ConsoleApi {
         let _alone = self.0.opening_session.lock().await;
         let view = self.0.log.read().await?;
         let session = match &holder.proof {
+            Proof::Certificate(identity, issued_s) if holder.is_person => Session::UnixUser(
+                identity.parse().map_err(internal)?,
+                *issued_s,
+                holder.user.name.clone(),
+            ),
             Proof::Certificate(identity, issued_s) => {
                 Session::Certificate(identity.parse().map_err(internal)?, *issued_s)
             }

@@ -19,9 +19,10 @@ use rowen_tls::Certificate;
 use tonic::{Code, Request, Response, Status};
 
 use super::{
-    access, calendar, cluster, fabric, filler, job, join, market, model, node, queue, session,
+    access, calendar, cluster, fabric, filler, job, join, market, members, model, node, queue,
+    session,
     shared::{limited, planned, sent},
-    team,
+    teams,
 };
 use crate::{
     auth,
@@ -177,6 +178,10 @@ impl DryRunApi {
                 SetQueue set_queue,
                 RemoveQueue remove_queue,
             }
+            teams::TeamsApi, teams_service_server::TeamsService {
+                SetTeam set_team,
+                RemoveTeam remove_team,
+            }
             filler::FillerApi, filler_service_server::FillerService {
                 DeployFiller deploy_filler,
                 ChangeFiller change_filler,
@@ -212,7 +217,7 @@ impl DryRunApi {
                 ReleaseUser release_user,
                 RemoveSecret remove_secret,
             }
-            team::TeamApi, team_service_server::TeamService {
+            members::MemberApi, team_service_server::TeamService {
                 RemoveMember remove_member,
             }
             join::JoinApi, join_service_server::JoinService {

@@ -115,8 +115,7 @@ impl v1::job_service_server::JobService for JobApi {
         let view = self.0.read_for(&request).await?;
         let spec = checked(&self.0, &principal, request.into_inner().spec)?;
         view.check_queue(&spec.queue, &spec.tenant).map_err(invalid)?;
-        let mut spec = view.admit(&spec).map_err(invalid)?.into_owned();
-        spec.user = principal.in_log(&view).job_user(&view);
+        let spec = admitted(&view, &principal, &spec).map_err(invalid)?;
         rowen_state::scheduler::limits::check_submission(&view, &spec).map_err(invalid)?;
         view.check_tolerance(&spec).map_err(invalid)?;
         view.check_node_names(&spec).map_err(invalid)?;
@@ -135,9 +134,13 @@ impl v1::job_service_server::JobService for JobApi {
         let principal = principal(&request)?;
         let view = self.0.read_for(&request).await?;
         let (caller, asked) = (principal.clone(), request.into_inner());
+        let queues = match asked.queues.len() {
+            0 => view.queues().len().max(1),
+            named => named * (1 + asked.parts.len()),
+        };
         let describe = move |view: &_| queues::describe(view, &caller, &asked);
         // Every `sbatch` waits for this call, which visits no jobs.
-        if view.nodes().len() * view.queues().len().max(1) <= FEW_ROWS {
+        if view.nodes().len() * queues <= FEW_ROWS {
             return Ok(view.answer(describe(&view)?));
         }
         Ok(view.answer(self.0.questions.scan(&principal, &view, describe).await??))
@@ -205,7 +208,8 @@ impl v1::job_service_server::JobService for JobApi {
             spec.script = view.text(id).map(ToString::to_string).unwrap_or_default();
         }
         add_usage(&self.0, seen.view, &job, &mut answer);
-        answer.denies_changes = !principal.may(&view, Deed::End, &job);
+        answer.denies_changes =
+            !principal.may(&view, Deed::End, &job) && !principal.leads(&view, &job);
         answer.denies_entry = !principal.may(&view, Deed::Enter, &job);
         answer.denies_logs = !principal.may(&view, Deed::ReadLogs, &job);
         if let Some(meter) = view.goodput_of(&job) {
@@ -578,6 +582,18 @@ fn submit_result(result: Result<v1::SubmitJobResponse, Status>) -> v1::SubmitJob
     }
 }
 
+/// A checked job with the user, the team and the defaults that apply would give it.
+fn admitted(
+    view: &Cluster,
+    principal: &Principal,
+    spec: &JobSpec,
+) -> Result<JobSpec, rowen_state::model::FieldError> {
+    let by = principal.in_log(view);
+    let user = by.job_user(view);
+    let spec = rowen_state::scheduler::teams::charged(view, spec, &user, &by)?;
+    Ok(JobSpec { user, ..view.admit(&spec)?.into_owned() })
+}
+
 /// The job that a client describes, after all checks that do not need the state.
 pub(super) fn checked(
     server: &Server,
@@ -588,8 +604,13 @@ pub(super) fn checked(
     let view = server.log.view();
     convert::spell_job_models(&view, &mut spec);
     convert::apply_defaults(view.meta(), &mut spec);
+    let names_queue = !spec.queue.is_empty();
     let mut spec = convert::job_spec_from_proto(spec).map_err(invalid)?;
-    account::assign(principal, &mut spec);
+    account::assign(&view, principal, &mut spec);
+    // A buyer must not be sent to a queue that it would pay for.
+    if !names_queue && !tenant::is_buyer(&view, principal) {
+        spec.queue = account::default_queue(&view, principal, &spec);
+    }
     if let Some(label) = spec.account.as_deref() {
         account::check_queue(&view, principal, &spec.queue, label).inspect_err(|_| {
             server.audit.denied(principal.to_string(), "submit for another tenant".into());

@@ -23,7 +23,7 @@ use super::{
 use crate::{
     consensus::members,
     convert,
-    identity::principal::{Principal, Proof, Scope, principal},
+    identity::principal::{Principal, Proof, principal},
     server::Server,
     system_time::unix_s,
 };
@@ -39,16 +39,17 @@ impl v1::join_service_server::JoinService for JoinApi {
         let id = convert::request_id(request.request).map_err(invalid)?;
         let admits = match (request.role.as_str(), request.replaces.as_str()) {
             ("node", "") => Admits::Nodes,
-            ("node", node) => Admits::Replacement(agent(node)?.name),
+            ("node", node) => Admits::Replacement(identity(Role::Agent, node)?.name),
             ("guest", "") => Admits::Guests,
+            ("login", "") => Admits::LoginNode,
             ("replica", "") => Admits::Replicas,
             ("returning-node", "") => Admits::ReturningNodes,
-            ("replica" | "returning-node" | "guest", _) => {
+            ("replica" | "returning-node" | "guest" | "login", _) => {
                 return Err(Status::invalid_argument("replaces: requires the role node"));
             }
             _ => {
                 return Err(Status::invalid_argument(
-                    "role: must be node, returning-node, guest or replica",
+                    "role: must be node, returning-node, guest, login or replica",
                 ));
             }
         };
@@ -118,7 +119,7 @@ impl v1::join_service_server::JoinService for JoinApi {
                 "an agent with --guest needs a token from `rowen join-token create --role guest`, and no other agent can use one",
             ));
         }
-        let (authority, identity) = (self.authority()?, agent(&request.node)?);
+        let (authority, identity) = (self.authority()?, identity(Role::Agent, &request.node)?);
         let key = signing_request(&request.signing_request)?;
         let new = Enrollment { key: key.key_hash(), issued_s: unix_s() };
         if view.is_revoked(&identity.to_string(), new.issued_s) {
@@ -139,6 +140,37 @@ impl v1::join_service_server::JoinService for JoinApi {
             self.0.log.read().await?.enrollment(&request.node).filter(|one| one.key == new.key);
         let enrolled =
             enrolled.ok_or_else(|| Status::aborted("another machine has replaced this node"))?;
+        let certificate = sign(&authority, &key, &identity, enrolled.issued_s)?;
+        Ok(Response::new(v1::JoinNodeResponse { certificate, replicas: replicas(&self.0) }))
+    }
+
+    async fn join_login_node(
+        &self,
+        request: Request<v1::JoinNodeRequest>,
+    ) -> Result<Response<v1::JoinNodeResponse>, Status> {
+        let (caller, request) = (principal(&request)?, request.into_inner());
+        let view = self.0.log.read().await?;
+        let (by, secret) = self.authenticate(&view, &caller, &request.secret)?;
+        let (authority, identity) = (self.authority()?, identity(Role::Login, &request.node)?);
+        let key = signing_request(&request.signing_request)?;
+        let new = Enrollment { key: key.key_hash(), issued_s: unix_s() };
+        let is_simultaneous = view
+            .login_enrollment(&request.node)
+            .is_some_and(|old| old.key != new.key && old.issued_s >= new.issued_s);
+        if is_simultaneous || view.is_revoked(&identity.to_string(), new.issued_s) {
+            return Err(rowen_api::try_again("this name was joined or revoked a moment ago"));
+        }
+        let command = Command::Joining(Joining::LoginNode(secret, request.node.clone(), new));
+        self.0.log.propose(&by, None, command).await?;
+        let enrolled = self
+            .0
+            .log
+            .read()
+            .await?
+            .login_enrollment(&request.node)
+            .filter(|one| one.key == new.key);
+        let enrolled = enrolled
+            .ok_or_else(|| Status::aborted("another machine has replaced this login node"))?;
         let certificate = sign(&authority, &key, &identity, enrolled.issued_s)?;
         Ok(Response::new(v1::JoinNodeResponse { certificate, replicas: replicas(&self.0) }))
     }
@@ -182,12 +214,17 @@ impl v1::join_service_server::JoinService for JoinApi {
         let caller = principal(&request)?;
         let key = signing_request(&request.get_ref().signing_request)?;
         let view = self.0.log.read().await?;
-        match (&caller.scope, &caller.proof) {
-            (Scope::Node(node), &Proof::Certificate(_, issued_s))
-                if view.enrollment(node).is_some_and(|one| one.key == key.key_hash()) =>
+        let enrollment = |own: &Identity| match own.role {
+            Role::Agent => view.enrollment(&own.name),
+            Role::Login => view.login_enrollment(&own.name),
+            _ => None,
+        };
+        match (caller.name.parse::<Identity>(), &caller.proof) {
+            (Ok(own), &Proof::Certificate(_, issued_s))
+                if enrollment(&own).is_some_and(|one| one.key == key.key_hash()) =>
             {
                 let authority = self.authority()?;
-                let certificate = sign(&authority, &key, &agent(node)?, issued_s)?;
+                let certificate = sign(&authority, &key, &own, issued_s)?;
                 self.0.audit.done(&caller, "renew certificate");
                 Ok(Response::new(v1::RenewCertificateResponse {
                     certificate,
@@ -302,9 +339,8 @@ fn replicas(server: &Server) -> Vec<String> {
     server.log.replica.members().into_iter().map(|status| status.member.addr).collect()
 }
 
-fn agent(node: &str) -> Result<Identity, Status> {
-    Identity::new(Role::Agent, node)
-        .map_err(|error| Status::invalid_argument(format!("node {error}")))
+fn identity(role: Role, node: &str) -> Result<Identity, Status> {
+    Identity::new(role, node).map_err(|error| Status::invalid_argument(format!("node {error}")))
 }
 
 fn signing_request(pem: &str) -> Result<SigningRequest, Status> {
@@ -365,6 +401,7 @@ fn token_to_proto(token: &JoinToken) -> v1::JoinToken {
         Admits::Nodes | Admits::ReturningNodes => ("node", ""),
         Admits::Replacement(node) => ("node", node.as_str()),
         Admits::Guests => ("guest", ""),
+        Admits::LoginNode => ("login", ""),
         Admits::Replicas => ("replica", ""),
     };
     v1::JoinToken {

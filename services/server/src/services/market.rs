@@ -281,6 +281,7 @@ impl v1::market_service_server::MarketService for MarketApi {
                 "set a credit limit for the new buyer with --credit",
             ))
         };
+        crate::identity::account::check_tenant(&self.0.log.view(), &request.tenant)?;
         let kinds = match old {
             _ if !kinds.is_empty() => kinds.into_iter().collect(),
             Some(old) => old.kinds,

@@ -3,12 +3,23 @@
 use std::sync::Arc;
 
 use rowen_api::v1;
-use rowen_state::{command::Command, model::counted_user, scheduler::queues::HALF_LIFE_MS};
+use rowen_state::{
+    command::Command,
+    model::counted_user,
+    scheduler::{
+        queues::HALF_LIFE_MS,
+        teams::{Member, Teams},
+    },
+};
 use tonic::{Request, Response, Status};
 
 use super::shared::{invalid, sent};
 use crate::{
-    convert, goodput::report::report, identity::principal::principal, questions::pool::Cost,
+    convert,
+    goodput::report::report,
+    identity::{account, principal::principal},
+    problems::guarantees,
+    questions::pool::Cost,
     server::Server,
 };
 
@@ -32,11 +43,38 @@ impl v1::queue_service_server::QueueService for QueueApi {
                 .get_or_insert(v1::ReplicaValue { micros: *old.spec.replica_value_micros });
             spec.policy.get_or_insert_with(|| convert::queue_policy_to_proto(&old.spec.policy));
             spec.limits.get_or_insert_with(|| convert::limits::limits_to_proto(&old.spec.limits));
+            spec.members.get_or_insert_with(|| v1::MemberList {
+                names: old.spec.members.iter().cloned().collect(),
+            });
         }
         let spec = convert::queue_spec_from_proto(spec).map_err(invalid)?;
         spec.validate().map_err(invalid)?;
+        let view = self.0.log.view();
+        if let Some(tenant) =
+            spec.tenant.as_deref().filter(|new| view.tenant_of_queue(&spec.name) != Some(new))
+        {
+            account::check_tenant(&view, tenant)?;
+        }
+        let is_unknown = |member: &&String| matches!(Member::of(member), Member::Team(name) if Teams::of(&view).named(name).is_none());
+        let unknown = spec
+            .members
+            .iter()
+            .filter(is_unknown)
+            .map(|member| format!("{member} names no team yet"));
+        // The natural way to list a team would list a user instead.
+        let namesakes =
+            spec.members.iter().filter(|member| Teams::of(&view).named(member).is_some());
+        let namesakes = namesakes
+            .map(|name| format!("the member {name} is a user; for the team, write team:{name}"));
+        let mut warnings: Vec<String> = unknown.chain(namesakes).collect();
+        let has_guarantee = spec.quotas().any(|(_, quota)| quota.guarantee_gpus > 0);
+        drop(view);
         let done = self.0.log.propose(&principal, id, Command::SetQueue(spec)).await?;
-        Ok(Response::new(v1::SetQueueResponse { index: done.index }))
+        if has_guarantee && principal.rehearsal.is_none() {
+            self.0.log.caught_up(done.index).await?;
+            warnings.extend(guarantees::excess(&self.0.log.view()));
+        }
+        Ok(Response::new(v1::SetQueueResponse { index: done.index, warnings }))
     }
 
     async fn list_queues(
@@ -66,11 +104,18 @@ impl v1::queue_service_server::QueueService for QueueApi {
             return Err(Status::not_found(format!("there is no queue {}", asked.queue)));
         }
         let own = counted_user(&principal.in_log(&view).job_user(&view)).into_owned();
-        let rows =
-            move |view: &_| convert::limits::limit_usage(view, &asked, tenant.as_deref(), &own);
-        let limits = self.0.questions.scan(&principal, &view, rows).await?;
+        let rows = move |view: &_| {
+            let of_teams =
+                tenant.is_none().then(|| convert::limits::team_limit_usage(view, &asked, &own));
+            (
+                convert::limits::limit_usage(view, &asked, tenant.as_deref(), &own),
+                of_teams.unwrap_or_default(),
+            )
+        };
+        let (limits, team_limits) = self.0.questions.scan(&principal, &view, rows).await?;
         Ok(view.answer(v1::ListLimitsResponse {
             limits,
+            team_limits,
             index: principal.shown_index(view.applied()),
         }))
     }
@@ -88,7 +133,7 @@ impl v1::queue_service_server::QueueService for QueueApi {
             let state = Arc::clone(&view);
             self.0.questions.ask(&principal, Cost::Long, move || state.goodput_rows()).await?.into()
         };
-        let report = report(&rows, &request, principal.tenant(), view.now_ms()).map_err(invalid)?;
+        let report = report(&rows, &request, principal.tenant(), &view).map_err(invalid)?;
         Ok(view.answer(report))
     }
 

@@ -42,6 +42,9 @@ impl Cluster {
         if !self.access.bindings.bound.contains_key(&key) {
             return Err(Absent::Binding(clip(user.to_owned())).into());
         }
+        if tenant.is_none() {
+            self.teams.forget_sign_in(user);
+        }
         let access = Arc::make_mut(&mut self.access);
         access.bindings.bound.remove(&key);
         access.accounts.unverified.remove(&key);

@@ -37,6 +37,7 @@ impl Cluster {
             Joining::RevokeToken(name) => self.revoke_join_token(name),
             Joining::Node(secret, node, key) => self.join_node(secret, node, *key, outcome),
             Joining::Replica(secret, addr) => self.join_replica(secret, addr),
+            Joining::LoginNode(secret, name, key) => self.join_login_node(secret, name, *key),
         }
     }
 
@@ -131,6 +132,36 @@ impl Cluster {
         }
         Ok(self.change_joins(|joins| {
             joins.nodes.insert(name.clone(), new);
+            joins.tokens.entry(*secret).and_modify(|token| token.joins += 1);
+        }))
+    }
+
+    fn join_login_node(&mut self, secret: &SecretHash, name: &str, new: Enrollment) -> Answer {
+        let token = self.join_token(secret).filter(|token| token.admits == Admits::LoginNode);
+        let is_unused = token.ok_or(Refusal::WrongJoinToken)?.joins == 0;
+        let (old, identity) = (self.login_enrollment(name), format!("login/{name}"));
+        // The machine repeats its request if it misses the response.
+        if old.is_some_and(|old| old.key == new.key && !self.is_revoked(&identity, old.issued_s))
+            && !is_unused
+        {
+            return Ok(Reply::Done);
+        }
+        if !is_unused || self.is_revoked(&identity, new.issued_s) {
+            return Err(Refusal::WrongJoinToken);
+        }
+        if old.is_none() && self.access.joins.logins.len() >= ENROLLMENTS {
+            return Err(Refusal::too_many(Counted::Enrollments, ENROLLMENTS));
+        }
+        if old.is_some() {
+            if self.access.revoked.len() >= REVOKED {
+                return Err(Refusal::too_many(Counted::Revoked, REVOKED));
+            }
+            Arc::make_mut(&mut self.access)
+                .revoked
+                .insert(identity, new.issued_s.saturating_sub(1));
+        }
+        Ok(self.change_joins(|joins| {
+            joins.logins.insert(name.to_owned(), new);
             joins.tokens.entry(*secret).and_modify(|token| token.joins += 1);
         }))
     }

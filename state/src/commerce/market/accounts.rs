@@ -14,15 +14,15 @@ use crate::{
 };
 
 impl Commerce {
-    pub(crate) fn change_buyer(&mut self, change: &BuyerChange) -> Result<(), Refusal> {
+    pub(crate) fn change_buyer(cluster: &mut Cluster, change: &BuyerChange) -> Result<(), Refusal> {
         let BuyerChange { spec, approved_micros, address, limits, low_micros } = change;
         change.validate()?;
-        self.set_buyer(spec)?;
-        let id = self.buyer_named(&spec.tenant).expect("set above").id;
-        let buyer = self.buyers.get_mut(id).expect("looked up above");
+        Self::set_buyer(cluster, spec)?;
+        let id = cluster.commerce.buyer_named(&spec.tenant).expect("set above").id;
+        let buyer = cluster.commerce.buyers.get_mut(id).expect("looked up above");
         *buyer.token_limits = limits.unwrap_or(*buyer.token_limits);
         *buyer.low_micros = low_micros.unwrap_or(*buyer.low_micros);
-        self.set_account(&spec.tenant, *approved_micros, address.as_deref())
+        cluster.commerce.set_account(&spec.tenant, *approved_micros, address.as_deref())
     }
 
     pub(crate) fn set_account(

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use crate::{
     Cluster,
+    access::{Role, Token},
     commerce::{
         Commerce,
         market::{
@@ -11,6 +12,7 @@ use crate::{
             MAX_MICROS, Order, Price, QUOTE_MS, Tariff, Trade, Wish,
         },
     },
+    model::Feature,
     model::{
         Answer, BuyerId, Earlier, FieldError, HeldBy, LeaseId, LeaseKind, NodeId, Outcome,
         Principal, Reply, Since, Standing,
@@ -65,8 +67,8 @@ impl Commerce {
                 Self::release_lease_hooks(cluster);
                 cluster.commerce.market_hash = cluster.commerce.market.hash(cluster.meta.version);
             }
-            Trade::SetBuyer(spec) => cluster.commerce.set_buyer(spec)?,
-            Trade::ChangeBuyer(change) => cluster.commerce.change_buyer(change)?,
+            Trade::SetBuyer(spec) => Self::set_buyer(cluster, spec)?,
+            Trade::ChangeBuyer(change) => Self::change_buyer(cluster, change)?,
             Trade::Adjust(adjustment) => Self::adjust(cluster, adjustment)?,
             Trade::Remit(tenant, remittance) => return remittance.apply(tenant, cluster),
             Trade::Refer(tenant, remittance) => remittance.refer(tenant, cluster),
@@ -134,7 +136,19 @@ impl Commerce {
         Ok(())
     }
 
-    pub(crate) fn set_buyer(&mut self, spec: &BuyerSpec) -> Result<(), Refusal> {
+    pub(crate) fn set_buyer(cluster: &mut Cluster, spec: &BuyerSpec) -> Result<(), Refusal> {
+        let submits = |token: &Token| {
+            token.role == Role::Submitter
+                && token.tenant.as_ref() == Some(&spec.tenant)
+                && cluster.now_ms() < token.expires_ms
+        };
+        let is_known =
+            cluster.tenants.contains_key(&spec.tenant) || cluster.access.tokens().any(submits);
+        let keeps_queues = is_known && cluster.has(Feature::BuyersKeepQueues);
+        cluster.commerce.put_buyer(spec, keeps_queues)
+    }
+
+    fn put_buyer(&mut self, spec: &BuyerSpec, keeps_queues: bool) -> Result<(), Refusal> {
         rules::name("tenant", &spec.tenant)?;
         rules::range("credit", spec.credit_micros, 0, MAX_MICROS)?;
         rules::range("kinds", spec.kinds.len() as u64, 0, LeaseKind::ALL.len() as u64)?;
@@ -169,6 +183,7 @@ impl Commerce {
                 spending: Since::default(),
                 status: Since::default(),
                 referred: Since::default(),
+                keeps_queues: Since(keeps_queues),
             },
         );
         self.listed.buyers.insert(spec.tenant.clone(), id);

@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use crate::{
     Cluster,
-    access::{Role, SecretHash, TeamMember, Token},
+    access::{BuyerMember, Role, SecretHash, Token},
     commerce::Commerce,
     model::{
         Earlier, KeyId, Outcome, Principal, Reply, Since, Standing, User, UserKind,
@@ -23,16 +23,18 @@ const INVITATION_MS: u64 = 7 * DAY_MS;
 
 /// A change that a buyer makes to its own access.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TeamCommand {
+#[serde(rename = "TeamCommand")]
+pub struct MemberCommand {
     /// The buyer.
     pub tenant: String,
     /// The change.
-    pub change: TeamChange,
+    pub change: MemberChange,
 }
 
-/// The change of a [`TeamCommand`].
+/// The change of a [`MemberCommand`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum TeamChange {
+#[serde(rename = "TeamChange")]
+pub enum MemberChange {
     /// Adds a member, or invites one again, and withdraws its earlier invitation.
     Invite {
         /// The member.
@@ -70,7 +72,7 @@ pub enum TeamChange {
     StoreResponses(bool),
 }
 
-impl TeamCommand {
+impl MemberCommand {
     /// The lifetime of a member's token.
     pub const TOKEN_MS: u64 = 90 * DAY_MS;
 
@@ -87,33 +89,33 @@ impl TeamCommand {
             .filter(|_| by.tenant().is_none_or(|own| own == tenant));
         let buyer = buyer.ok_or_else(|| Absent::Buyer(clip(tenant.to_owned())))?.id;
         let actor = self.authorize(cluster, by)?;
-        if !matches!(self.change, TeamChange::Remove(_) | TeamChange::StoreResponses(false)) {
+        if !matches!(self.change, MemberChange::Remove(_) | MemberChange::StoreResponses(false)) {
             cluster.commerce.check_buyer(tenant)?;
         }
-        let mut team = Team { cluster, tenant };
+        let mut roster = Roster { cluster, tenant };
         match &self.change {
-            TeamChange::Invite { member, is_admin, secret } => {
-                team.invite(member, *is_admin, *secret, actor)?
+            MemberChange::Invite { member, is_admin, secret } => {
+                roster.invite(member, *is_admin, *secret, actor)?
             }
-            TeamChange::Accept { invitation, secret } => team.accept(invitation, *secret)?,
-            TeamChange::Rotate { member, secret } => {
-                team.find(member)?;
-                team.issue(member, *secret)?;
-                team.revoke(|hash, token| token.member() == Some(member) && hash != secret);
-                team.withdraw_invitations(member);
+            MemberChange::Accept { invitation, secret } => roster.accept(invitation, *secret)?,
+            MemberChange::Rotate { member, secret } => {
+                roster.find(member)?;
+                roster.issue(member, *secret)?;
+                roster.revoke(|hash, token| token.member() == Some(member) && hash != secret);
+                roster.withdraw_invitations(member);
             }
-            TeamChange::SetAdmin { member, is_admin } => {
-                team.find(member)?;
+            MemberChange::SetAdmin { member, is_admin } => {
+                roster.find(member)?;
                 if !is_admin {
-                    team.demote(member, by)?;
+                    roster.demote(member, by)?;
                 }
-                team.entry(member).is_admin = *is_admin;
+                roster.entry(member).is_admin = *is_admin;
             }
-            TeamChange::Remove(member) => {
-                team.remove(member, by)?;
+            MemberChange::Remove(member) => {
+                roster.remove(member, by)?;
                 Commerce::revoke_ssh_keys(cluster, buyer, member, outcome);
             }
-            TeamChange::StoreResponses(is_on) => {
+            MemberChange::StoreResponses(is_on) => {
                 let buyer = cluster.commerce.buyers.get_mut(buyer).expect("looked up above");
                 *buyer.stores_no_responses = !is_on;
                 *buyer.responses_epoch = buyer.responses_epoch.wrapping_add((!is_on).into());
@@ -128,9 +130,9 @@ impl TeamCommand {
     fn authorize(&self, cluster: &Cluster, by: &Principal) -> Result<Option<String>, Refusal> {
         let actor = cluster.access.acting_member(by)?;
         let is_allowed = match (&self.change, &actor) {
-            (TeamChange::Accept { .. }, _) | (_, Some((_, true))) => true,
-            (TeamChange::Rotate { member, .. }, Some((name, _))) => member == name,
-            (TeamChange::StoreResponses(_), None) => true,
+            (MemberChange::Accept { .. }, _) | (_, Some((_, true))) => true,
+            (MemberChange::Rotate { member, .. }, Some((name, _))) => member == name,
+            (MemberChange::StoreResponses(_), None) => true,
             _ => by.standing == Standing::RunsIt,
         };
         is_allowed.then(|| actor.map(|(name, _)| name)).ok_or(Refusal::NotAdministrator)
@@ -141,32 +143,32 @@ impl TeamCommand {
         let tenant = &self.tenant;
         let role = |is_admin: &bool| if *is_admin { "administrator" } else { "member" };
         match &self.change {
-            TeamChange::Invite { member, is_admin, .. } => {
+            MemberChange::Invite { member, is_admin, .. } => {
                 format!("invite {member} as {} of {tenant}", role(is_admin))
             }
-            TeamChange::Accept { invitation, .. } => {
+            MemberChange::Accept { invitation, .. } => {
                 format!("accept invitation {}", invitation_name(tenant, invitation))
             }
-            TeamChange::Rotate { member, .. } => {
+            MemberChange::Rotate { member, .. } => {
                 format!("rotate the token of {member} of {tenant}")
             }
-            TeamChange::SetAdmin { member, is_admin } => {
+            MemberChange::SetAdmin { member, is_admin } => {
                 format!("make {member} {} of {tenant}", role(is_admin))
             }
-            TeamChange::Remove(member) => format!("remove member {member} of {tenant}"),
-            TeamChange::StoreResponses(true) => format!("allow stored responses for {tenant}"),
-            TeamChange::StoreResponses(false) => format!("forbid stored responses for {tenant}"),
+            MemberChange::Remove(member) => format!("remove member {member} of {tenant}"),
+            MemberChange::StoreResponses(true) => format!("allow stored responses for {tenant}"),
+            MemberChange::StoreResponses(false) => format!("forbid stored responses for {tenant}"),
         }
     }
 }
 
 /// One buyer's members. The first step of each change is the last that can fail.
-struct Team<'a> {
+struct Roster<'a> {
     cluster: &'a mut Cluster,
     tenant: &'a str,
 }
 
-impl Team<'_> {
+impl Roster<'_> {
     fn invite(
         &mut self,
         name: &str,
@@ -213,7 +215,7 @@ impl Team<'_> {
 
     fn issue(&mut self, name: &str, secret: SecretHash) -> Result<(), Refusal> {
         let token_name = format!("member-{name:.40}-{}", suffix(&secret));
-        self.cluster.add_token(secret, &self.token(token_name, name, TeamCommand::TOKEN_MS))?;
+        self.cluster.add_token(secret, &self.token(token_name, name, MemberCommand::TOKEN_MS))?;
         let now_ms = self.cluster.now_ms();
         self.entry(name).joined_ms.get_or_insert(now_ms);
         Ok(())
@@ -277,19 +279,19 @@ impl Team<'_> {
         for secret in secrets {
             self.cluster.remove_secret(&secret, &owner).expect("just listed");
         }
-        let teams = &mut Arc::make_mut(&mut self.cluster.access).teams;
-        teams.get_mut(self.tenant).expect("looked up above").remove(name);
+        let members = &mut Arc::make_mut(&mut self.cluster.access).members;
+        members.get_mut(self.tenant).expect("looked up above").remove(name);
         Ok(())
     }
 
-    fn find(&self, name: &str) -> Result<&TeamMember, Absent> {
+    fn find(&self, name: &str) -> Result<&BuyerMember, Absent> {
         let member = self.cluster.access.member(self.tenant, name);
         member.ok_or_else(|| Absent::Member(clip(name.to_owned())))
     }
 
-    fn entry(&mut self, name: &str) -> &mut TeamMember {
-        let teams = &mut Arc::make_mut(&mut self.cluster.access).teams;
-        teams.entry(self.tenant.to_owned()).or_default().entry(name.to_owned()).or_default()
+    fn entry(&mut self, name: &str) -> &mut BuyerMember {
+        let members = &mut Arc::make_mut(&mut self.cluster.access).members;
+        members.entry(self.tenant.to_owned()).or_default().entry(name.to_owned()).or_default()
     }
 
     fn token(&self, name: String, member: &str, lifetime_ms: u64) -> Token {
@@ -314,8 +316,8 @@ impl Team<'_> {
 
 /// Removes all members, tokens and secrets of a tenant.
 pub(crate) fn disband(cluster: &mut Cluster, tenant: &str) {
-    Team { cluster, tenant }.revoke(|_, _| true);
-    Arc::make_mut(&mut cluster.access).teams.remove(tenant);
+    Roster { cluster, tenant }.revoke(|_, _| true);
+    Arc::make_mut(&mut cluster.access).members.remove(tenant);
     cluster.derived.access_hash = cluster.access.hash(cluster.meta.version);
     cluster.remove_secrets_of_tenant(tenant);
 }

@@ -9,7 +9,7 @@ use crate::{
             Adjustment, BuyerChange, BuyerSpec, BuyerStatus, Fact, Remittance, TokenCounts,
             TokenPrice, TokenRates, Trade,
         },
-        members::{TeamChange, TeamCommand},
+        members::{MemberChange, MemberCommand},
     },
     model::{Earlier, KeyId, Principal, Reply, Since, User, UserKind},
     scheduler::{accounting::HOUR_MS, jobs::JobSpec},
@@ -53,8 +53,8 @@ impl Shop {
         self.run("", Command::Trade(Box::new(trade)))
     }
 
-    fn team(&mut self, user: &str, change: TeamChange) -> Result<(), &'static str> {
-        self.run(user, Command::Team(TeamCommand { tenant: "acme".into(), change })).map(drop)
+    fn change(&mut self, user: &str, change: MemberChange) -> Result<(), &'static str> {
+        self.run(user, Command::Member(MemberCommand { tenant: "acme".into(), change })).map(drop)
     }
 
     fn invite(
@@ -64,12 +64,15 @@ impl Shop {
         is_admin: bool,
         code: u8,
     ) -> Result<(), &'static str> {
-        self.team(by, TeamChange::Invite { member: member.into(), is_admin, secret: [code; 32] })
+        self.change(
+            by,
+            MemberChange::Invite { member: member.into(), is_admin, secret: [code; 32] },
+        )
     }
 
     /// The token has the secret `code + 100`.
     fn accept(&mut self, code: u8) -> Result<(), &'static str> {
-        self.team("", TeamChange::Accept { invitation: [code; 32], secret: [code + 100; 32] })
+        self.change("", MemberChange::Accept { invitation: [code; 32], secret: [code + 100; 32] })
     }
 
     /// Adds the administrator ann with token 101, and the member bob with token 102.
@@ -158,37 +161,38 @@ fn an_invitation_works_once_and_a_second_one_replaces_a_lost_token() {
 fn only_administrators_change_other_members_and_their_keys() {
     let mut shop = Shop::with_team();
     let rotate =
-        |member: &str, secret| TeamChange::Rotate { member: member.into(), secret: [secret; 32] };
+        |member: &str, secret| MemberChange::Rotate { member: member.into(), secret: [secret; 32] };
     for user in ["member:bob", "token:ci", "ann"] {
         assert_eq!(shop.invite(user, "eve", false, 9), Err("not_administrator"), "{user}");
-        assert_eq!(shop.team(user, rotate("ann", 9)), Err("not_administrator"), "{user}");
+        assert_eq!(shop.change(user, rotate("ann", 9)), Err("not_administrator"), "{user}");
         assert_eq!(
-            shop.team(user, TeamChange::Remove("ann".into())),
+            shop.change(user, MemberChange::Remove("ann".into())),
             Err("not_administrator"),
             "{user}"
         );
     }
     assert_eq!(
-        shop.team("member:bob", TeamChange::StoreResponses(false)),
+        shop.change("member:bob", MemberChange::StoreResponses(false)),
         Err("not_administrator")
     );
-    shop.team("token:ci", TeamChange::StoreResponses(false)).unwrap();
+    shop.change("token:ci", MemberChange::StoreResponses(false)).unwrap();
     assert!(*shop.cluster.commerce.buyer_named("acme").unwrap().stores_no_responses);
-    shop.team("token:ci", TeamChange::StoreResponses(true)).unwrap();
+    shop.change("token:ci", MemberChange::StoreResponses(true)).unwrap();
     assert_eq!(
         *shop.cluster.commerce.buyer_named("acme").unwrap().responses_epoch,
         1,
         "the old key is gone"
     );
-    let other = TeamCommand { tenant: "bolt".into(), change: TeamChange::StoreResponses(false) };
-    assert_eq!(shop.run("member:ann", Command::Team(other)), Err("no_such_buyer"));
+    let other =
+        MemberCommand { tenant: "bolt".into(), change: MemberChange::StoreResponses(false) };
+    assert_eq!(shop.run("member:ann", Command::Member(other)), Err("no_such_buyer"));
 
     shop.invite("member:ann", "thief", true, 9)
-        .and(shop.team("member:ann", rotate("ann", 6)))
+        .and(shop.change("member:ann", rotate("ann", 6)))
         .unwrap();
     assert_eq!(shop.accept(9), Err("no_such_token"));
-    shop.team("member:bob", rotate("bob", 7))
-        .and(shop.team("member:ann", rotate("bob", 8)))
+    shop.change("member:bob", rotate("bob", 7))
+        .and(shop.change("member:ann", rotate("bob", 8)))
         .unwrap();
     assert_eq!(shop.secrets(), [6, 8]);
     let [anns, bobs] =
@@ -202,14 +206,15 @@ fn only_administrators_change_other_members_and_their_keys() {
 #[test]
 fn a_removed_member_keeps_no_token_key_secret_or_invitation() {
     let mut shop = Shop::with_team();
-    let remove = || TeamChange::Remove("ann".into());
+    let remove = || MemberChange::Remove("ann".into());
     let keys = ["member:ann", "member:bob", "token:ci"]
         .map(|user| shop.create_key(user, &user[7..]).unwrap());
     shop.run("member:ann", Command::SetSecret { name: "hf".into(), sealed: vec![1] }).unwrap();
     shop.invite("member:ann", "spare", true, 3).unwrap();
-    assert_eq!(shop.team("member:ann", remove()), Err("last_administrator"));
-    shop.team("member:ann", TeamChange::SetAdmin { member: "bob".into(), is_admin: true }).unwrap();
-    shop.team("member:bob", remove()).unwrap();
+    assert_eq!(shop.change("member:ann", remove()), Err("last_administrator"));
+    shop.change("member:ann", MemberChange::SetAdmin { member: "bob".into(), is_admin: true })
+        .unwrap();
+    shop.change("member:bob", remove()).unwrap();
 
     assert_eq!(shop.secrets(), [102]);
     assert!(shop.cluster.secrets.is_empty());
@@ -345,9 +350,9 @@ fn after_random_changes_every_token_and_key_has_its_member() {
         let result = match kind % 6 {
             0 => shop.invite(by, &member, is_admin, secret),
             1 => shop.accept(secret),
-            2 => shop.team(by, TeamChange::Rotate { member, secret: [secret + 100; 32] }),
-            3 => shop.team(by, TeamChange::SetAdmin { member, is_admin }),
-            4 => shop.team(by, TeamChange::Remove(member)),
+            2 => shop.change(by, MemberChange::Rotate { member, secret: [secret + 100; 32] }),
+            3 => shop.change(by, MemberChange::SetAdmin { member, is_admin }),
+            4 => shop.change(by, MemberChange::Remove(member)),
             _ => shop.create_key(by, &format!("k{secret}")).map(drop),
         };
         accepted += u32::from(result.is_ok());

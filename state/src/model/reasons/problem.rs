@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use crate::model::{
     GuaranteedShape, LimitKind, Part,
-    reasons::{Barred, Missing, RoleProblem},
+    reasons::{Barred, Missing, RoleProblem, TeamProblem},
 };
 
 /// What is wrong with the value of a field.
@@ -184,4 +184,5 @@ pub enum Problem {
     InvalidLimitedUser,
     OverJobLimit { queue: String, kind: LimitKind, of_user: bool, most: u64, needs: u64, left: u64 },
     BudgetNeedsTimeLimit { queue: String },
+    Team(TeamProblem),
 }

@@ -8,7 +8,7 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use crate::{
     Cluster,
-    model::{JobId, codec},
+    model::{JobId, Since, codec},
     scheduler::{
         goodput::{Goodput, SalesCost},
         jobs::Job,
@@ -17,9 +17,9 @@ use crate::{
 
 /// A month is dropped when a month that begins this much later gets a row. This keeps 13 months.
 const KEPT_MS: u64 = 380 * 86_400_000;
-/// In a month with this many rows, further users and queues share one row for each tenant.
+/// In a month with this many rows, further users and queues share one row for each tenant or team.
 const DETAILED_ROWS: usize = 4_096;
-/// In a month with this many rows, further tenants share one row.
+/// In a month with this many rows, further tenants share one row. Each team keeps its own.
 const ROWS: usize = DETAILED_ROWS + 1_024;
 
 /// The jobs of one user in one queue and month. A name is empty if the month had no room for another row.
@@ -37,6 +37,8 @@ pub struct GoodputRow {
     pub queue: String,
     /// The GPU time within the month.
     pub sums: Goodput,
+    /// The team that was charged. Empty for jobs without one.
+    pub team: Since<8, String>,
 }
 
 impl GoodputRow {
@@ -44,6 +46,7 @@ impl GoodputRow {
     pub(crate) fn key(&self) -> (u64, u128) {
         let mut bytes = Vec::with_capacity(128);
         codec::canonical(&[&self.tenant, &self.account, &self.user, &self.queue], &mut bytes);
+        bytes.extend(self.team.bytes());
         (self.month_ms, xxh3_128(&bytes))
     }
 }
@@ -86,6 +89,7 @@ impl Cluster {
             user: self.user_of_job(job).name,
             queue: job.spec.queue.clone(),
             sums: Goodput::default(),
+            team: (*job.spec.team).clone().unwrap_or_default().into(),
         }
     }
 
@@ -103,11 +107,14 @@ impl Cluster {
         let of_tenant = GoodputRow {
             tenant: row.tenant.clone(),
             account: row.tenant.clone(),
+            team: row.team.clone(),
             ..of_all.clone()
         };
         let mut row = match rows {
             ..DETAILED_ROWS => row,
-            _ if rows < ROWS || self.goodput.contains(of_tenant.key()) => of_tenant,
+            _ if rows < ROWS || !row.team.is_empty() || self.goodput.contains(of_tenant.key()) => {
+                of_tenant
+            }
             _ => of_all,
         };
         if let Some(known) = self.goodput.get(row.key()) {

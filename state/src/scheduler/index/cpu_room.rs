@@ -13,6 +13,7 @@ use crate::{
     scheduler::{
         index::{Host, node_capacity::whole},
         jobs::{JobSpec, Resources},
+        limits::holders,
         nodes::{Node, Owner, WHOLE_MILLI},
     },
 };
@@ -117,7 +118,7 @@ impl Cluster {
         may.then(|| Resources { preemptible: true, ..spec.resources.clone() })
     }
 
-    /// Adds the cores and memory that a task has used to the fair share of its queues and its user.
+    /// Adds the cores and memory that a task has used to the fair share of its queues, teams and user.
     pub(crate) fn charge_host(&mut self, id: AllocationId) {
         let allocation = self.allocations.get(id).expect("the caller looked it up");
         let Owner::Gang { job, .. } = allocation.owner else { return };
@@ -127,13 +128,8 @@ impl Cluster {
             return;
         }
         let spec = self.jobs.get(job).expect("an allocation's owner exists").spec.clone();
-        let line: Vec<_> = self.queue_line(&spec.queue).iter().map(|queue| queue.id).collect();
-        for queue in line {
-            self.queues.get_mut(queue).expect("the job is queued").spend(
-                &spec.counted_user(),
-                gpu_ms,
-                now_ms,
-            );
+        for holder in holders::ids(self, &spec) {
+            holders::get_mut(self, holder).spend(&spec.counted_user(), gpu_ms, now_ms);
         }
     }
 

@@ -20,6 +20,7 @@ use crate::{
         nodes::StopReason,
         sites::SiteRules,
         steps::JobKind,
+        teams,
     },
 };
 
@@ -185,6 +186,11 @@ impl Cluster {
                 return Err(FieldError::invalid("queue", Problem::PaidQueueChange).into());
             }
             self.check_queue(&spec.queue, &spec.tenant)?;
+            teams::Applicant::of(&spec, &spec.user, by).check_queue(
+                self,
+                &spec.queue,
+                spec.team.as_deref(),
+            )?;
             self.check_tolerance(&spec)?;
         }
         self.check_policy_change((&job.spec, &spec), settings.time_limit.is_some(), by)?;

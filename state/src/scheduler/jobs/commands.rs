@@ -17,6 +17,7 @@ use crate::{
         jobs::{Control, Job, JobSpec, JobState},
         nodes::StopReason,
         steps::JobKind,
+        teams,
     },
 };
 
@@ -67,7 +68,9 @@ impl Cluster {
         spec.validate_in(self.meta.version)?;
         self.check_standing(&spec.tenant)?;
         self.check_queue(&spec.queue, &spec.tenant)?;
-        let spec = &*self.admit(spec)?;
+        let user = principal.job_user(self);
+        let spec = teams::charged(self, spec, &user, principal)?;
+        let spec = &*self.admit(&spec)?;
         spec.gangs().try_for_each(|gang| self.check_hours(&gang))?;
         self.check_tolerance(spec)?;
         self.check_job_count()?;
@@ -81,7 +84,7 @@ impl Cluster {
         (*pooled.control.member_of_role, *pooled.shape.nodes.within) = (None, None);
         pooled.run.secrets = self.own_secrets(&spec.run.secrets, principal)?;
         self.own_tokens(&spec.run.cache, &mut pooled.run.secrets, principal)?;
-        pooled.user = principal.job_user(self);
+        pooled.user = user;
         if std::mem::take(&mut *pooled.control.singleton) {
             let namesakes = self.namesakes(&pooled);
             pooled.control.after.extend(namesakes);

@@ -15,6 +15,7 @@ use crate::{
         claims::Claims,
         jobs::{Job, JobSpec, JobState},
         steps::JobKind,
+        teams,
     },
 };
 
@@ -40,6 +41,7 @@ impl Cluster {
         let old = self.jobs.get(id).ok_or(FieldError::invalid("id", Problem::InputsDropped))?;
         let spec = rerun_spec(old, part)?;
         self.check_queue(&spec.queue, &spec.tenant)?;
+        let spec = teams::charged(self, &spec, &spec.user, by)?;
         let spec = self.admit(&spec)?;
         self.check_standing(&spec.tenant)?;
         self.check_hours(&spec)?;
@@ -82,6 +84,7 @@ impl Job {
         if let Some(inputs) = self.inputs.as_deref().filter(|_| self.state.ended()) {
             inputs.put_back(&mut spec);
         }
+        spec.team.take_if(|team| team == teams::DEFAULT_TEAM); // Its user may have joined a team since.
         let labels = &mut spec.shape.nodes.labels;
         labels.truncate(labels.len() - self.pool_rules as usize);
         (spec.control.after, spec.control.held, spec.control.begin_ms) = Default::default();

@@ -229,8 +229,10 @@ pub struct JobSpec {
     pub run: Box<RunOptions>,
     /// When it may start, and what happens at its time limit.
     pub control: Box<Control>,
-    /// A tenant that the submitter named but does not belong to. It is only an accounting label, and grants nothing.
+    /// A tenant that the submitter named but does not belong to. Unless it names a team, it is only an accounting label.
     pub account: Since<4, Option<String>>,
+    /// The team that is charged. If a new job names none, apply chooses one of its user's teams.
+    pub team: Since<8, Option<String>>,
 }
 
 impl JobSpec {
@@ -245,7 +247,8 @@ impl JobSpec {
 
     /// Whether `name` selects the job in a filter by tenant.
     pub fn is_listed_under(&self, name: &str) -> bool {
-        self.accounted_to() == name || self.account.as_deref() == Some(name)
+        self.accounted_to() == name
+            || [&*self.account, &*self.team].iter().any(|own| own.as_deref() == Some(name))
     }
 
     /// Its script, and the environment that it brought along.
@@ -278,6 +281,7 @@ impl JobSpec {
         found.check(label("name", &self.name, version));
         found.check(name("tenant", &self.tenant));
         found.check(self.account.iter().try_for_each(|account| name("tenant", account)));
+        found.check(self.team.iter().try_for_each(|team| name("team", team)));
         if !self.is_leased() {
             found.check(name("queue", &self.queue));
         } else if self.shape.spares > 0

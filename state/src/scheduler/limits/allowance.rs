@@ -12,8 +12,8 @@ use crate::{
     scheduler::{
         jobs::{Job, JobSpec},
         limits::{
-            LimitScope,
-            index::{scope, scopes},
+            LimitScope, holders,
+            index::{scope, scopes_among},
             restarts,
         },
         nodes::WHOLE_MILLI,
@@ -164,25 +164,36 @@ pub struct Allowance {
     pub budget: Option<BudgetUse>,
     /// Whether a job over the budget can run as a borrower.
     pub borrows: bool,
+    /// Whether the limits are a team's.
+    pub is_of_team: bool,
 }
 
 impl Allowance {
-    /// Whether any queue has limits on jobs.
+    /// Whether any queue or team has limits on jobs.
     pub fn apply_in(cluster: &Cluster) -> bool {
         cluster.derived.limits.is_on
     }
 
-    /// The allowances that apply to a job, from its own queue upward, and in each queue the user's first.
+    /// The allowances that apply to a job, in the order of [its holders](holders::of_job), and the user's first in each.
     pub fn all_for(cluster: &Cluster, spec: &JobSpec) -> Vec<Allowance> {
-        let user = spec.counted_user();
-        scopes(cluster, &spec.queue, &user)
-            .map(|(queue, user)| Allowance::of(cluster, queue, user))
-            .collect()
+        match Allowance::apply_in(cluster) {
+            true => {
+                Allowance::among(cluster, &holders::of_job(cluster, spec), &spec.counted_user())
+            }
+            false => Vec::new(),
+        }
     }
 
-    /// A key that is equal for jobs with the same queue and user, and faster to compare than their names.
+    /// The same for a job with these holders and this counted user.
+    pub fn among(cluster: &Cluster, line: &[&Queue], user: &str) -> Vec<Allowance> {
+        let all = scopes_among(line.iter().copied(), user);
+        all.map(|(queue, user)| Allowance::of(cluster, queue, user)).collect()
+    }
+
+    /// A key that is equal for jobs with the same queue, team and user, and faster to compare than their names.
     pub fn key_for(spec: &JobSpec) -> u128 {
-        xxh3_128_with_seed(spec.user.as_bytes(), xxh3_64(spec.queue.as_bytes()))
+        let team = spec.team.as_ref().map_or(0, |team| xxh3_64(team.as_bytes()).rotate_left(1));
+        xxh3_128_with_seed(spec.user.as_bytes(), xxh3_64(spec.queue.as_bytes()) ^ team)
     }
 
     /// The users that have active jobs or a budget counter in a queue with limits.
@@ -230,6 +241,7 @@ impl Allowance {
             most_job_nodes: most(LimitKind::JobNodes),
             budget,
             borrows: limits.borrows_over_budget,
+            is_of_team: cluster.teams.account(queue.id).is_some(),
         }
     }
 

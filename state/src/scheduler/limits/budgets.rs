@@ -12,7 +12,7 @@ use crate::{
     scheduler::{
         goodput::{Culprit, Goodput},
         limits::{
-            LimitScope,
+            LimitScope, holders,
             index::{LimitIndex, scope, scopes},
         },
         nodes::{Allocation, WHOLE_MILLI},
@@ -42,7 +42,7 @@ impl BudgetCounter {
 }
 
 fn period_of(cluster: &Cluster, queue: QueueId, user: Option<&str>) -> Option<LimitPeriod> {
-    Some(cluster.queues.get(queue)?.spec.limits.get(user, LimitKind::Budget)?.1)
+    Some(holders::get(cluster, queue)?.spec.limits.get(user, LimitKind::Budget)?.1)
 }
 
 /// Creates the counter of a scope, if the scope has a budget but no counter. It counts from `since_ms`, or from the start
@@ -73,7 +73,7 @@ fn open(cluster: &mut Cluster, queue: QueueId, user: Option<&str>, since_ms: u64
 pub(crate) fn begin_attempt(cluster: &mut Cluster, id: JobId) {
     let spec = cluster.jobs.get(id).expect("the job is starting").spec.clone();
     let user = spec.counted_user();
-    let all = scopes(cluster, &spec.queue, &user).filter(|_| !spec.resources.is_cpu_only());
+    let all = scopes(cluster, &spec, &user).filter(|_| !spec.resources.is_cpu_only());
     for (queue, user) in all.map(|(queue, user)| (queue.id, user)).collect::<Vec<_>>() {
         open(cluster, queue, user, cluster.now_ms());
     }
@@ -88,7 +88,7 @@ pub(crate) fn end_attempt(
 ) {
     let spec = cluster.jobs.get(id).expect("an allocation's owner exists").spec.clone();
     let user = spec.counted_user();
-    let all = scopes(cluster, &spec.queue, &user).map(|(queue, user)| scope(queue.id, user));
+    let all = scopes(cluster, &spec, &user).map(|(queue, user)| scope(queue.id, user));
     let idle_milli = u128::from(*attempt.service.idle_gpus) * u128::from(WHOLE_MILLI);
     let own_milli = u128::from(attempt.budgeted_milli()) - idle_milli;
     let with_idle = |us: u128| us + us * idle_milli / own_milli.max(1);
@@ -106,7 +106,7 @@ pub(crate) fn end_attempt(
     }
 }
 
-/// Updates the counters and the index after a queue has changed. A new budget counts running attempts from now on.
+/// Updates the counters and the index after a queue or a team has changed. A new budget counts running attempts from now on.
 pub(crate) fn follow_queues(cluster: &mut Cluster) {
     renew(cluster, cluster.now_ms());
 }
@@ -137,16 +137,14 @@ fn renew(cluster: &mut Cluster, since_ms: u64) {
             _ => drop(cluster.budgets.remove(key)),
         }
     }
-    let has_limits = cluster.queues.values().any(|queue| !queue.spec.limits.is_empty());
+    let has_limits = holders::all(cluster).any(|queue| !queue.spec.limits.is_empty());
     let attempts = cluster.allocations.values().take_while(|_| has_limits);
     let jobs = attempts
         .filter(|one| !one.resources.is_cpu_only())
         .filter_map(|one| cluster.jobs.get(one.owner.job()?));
     for spec in jobs.map(|job| job.spec.clone()).collect::<Vec<_>>() {
         let user = spec.counted_user();
-        for queue in
-            cluster.queue_line(&spec.queue).iter().map(|queue| queue.id).collect::<Vec<_>>()
-        {
+        for queue in holders::ids(cluster, &spec) {
             open(cluster, queue, Some(&user), since_ms);
             open(cluster, queue, None, since_ms);
         }

@@ -4,23 +4,31 @@ use crate::{
     Cluster,
     model::{
         Excess, FieldError, JobId, Place,
-        reasons::{Misfit, Problem},
+        reasons::{Misfit, Problem, TeamProblem},
     },
     scheduler::{
         jobs::{Job, JobSpec},
-        limits::{Allowance, Need},
+        limits::{Allowance, Need, holders},
         queues::KeptGpus,
     },
 };
 
 fn refusal(cluster: &Cluster, field: &str, excess: Excess, left: u64) -> FieldError {
-    let queue =
-        cluster.queues.get(excess.queue).expect("the limit was just read").spec.name.clone();
+    let name =
+        holders::get(cluster, excess.queue).expect("the limit was just read").spec.name.clone();
     let Excess { kind, of_user, most, needs, .. } = excess;
-    let problem = match needs {
-        Some(needs) => Problem::OverJobLimit { queue, kind, of_user, most, needs, left },
-        None => Problem::BudgetNeedsTimeLimit { queue },
+    let is_team = cluster.teams.account(excess.queue).is_some();
+    let problem = match (needs, is_team) {
+        (Some(needs), false) => {
+            Problem::OverJobLimit { queue: name, kind, of_user, most, needs, left }
+        }
+        (None, false) => Problem::BudgetNeedsTimeLimit { queue: name },
+        (Some(needs), true) => {
+            Problem::Team(TeamProblem::OverLimit { team: name, kind, of_user, most, needs, left })
+        }
+        (None, true) => Problem::Team(TeamProblem::NeedsTimeLimit { team: name }),
     };
+    let field = if is_team && field == "queue" { "team" } else { field };
     FieldError::invalid(if needs.is_some() { field } else { "time_limit" }, problem)
 }
 

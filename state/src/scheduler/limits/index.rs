@@ -11,28 +11,36 @@ use crate::{
     model::{JobId, QueueId},
     scheduler::{
         jobs::{Job, JobSpec},
-        limits::{allowance::UNRESERVED_GRACE_MS, restarts},
+        limits::{allowance::UNRESERVED_GRACE_MS, holders, restarts},
         nodes::{Allocation, WHOLE_MILLI},
         queues::{KeptGpus, Queue},
         roles::ReplicasPhase,
     },
 };
 
-/// A queue, and the hash of a user, or 0 for all users together. A hash keeps the key small and copyable.
+/// A queue or a team's account, and the hash of a user, or 0 for all users together. A hash keeps the key small and copyable.
 pub type LimitScope = (QueueId, u128);
 
 pub(crate) fn scope(queue: QueueId, user: Option<&str>) -> LimitScope {
     (queue, user.map_or(0, |user| xxh3_128(user.as_bytes())))
 }
 
-/// The scopes of a user's jobs in a queue: for each queue with limits, the user's and then the shared one.
+/// The scopes of a job of this counted user: for each queue and team with limits, the user's and then the shared one.
 pub(crate) fn scopes<'c, 'u>(
     cluster: &'c Cluster,
-    queue: &str,
+    spec: &JobSpec,
     user: &'u str,
 ) -> impl Iterator<Item = (&'c Queue, Option<&'u str>)> + use<'c, 'u> {
-    let line = if cluster.derived.limits.is_on { cluster.queue_line(queue) } else { Vec::new() };
-    let limited = line.into_iter().filter(|queue| !queue.spec.limits.is_empty());
+    let line =
+        if cluster.derived.limits.is_on { holders::of_job(cluster, spec) } else { Vec::new() };
+    scopes_among(line.into_iter(), user)
+}
+
+pub(super) fn scopes_among<'c>(
+    line: impl Iterator<Item = &'c Queue>,
+    user: &str,
+) -> impl Iterator<Item = (&'c Queue, Option<&str>)> {
+    let limited = line.filter(|queue| !queue.spec.limits.is_empty());
     limited.flat_map(move |queue| [(queue, Some(user)), (queue, None)])
 }
 
@@ -148,7 +156,7 @@ impl Job {
 /// The counts of all scopes.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LimitIndex {
-    /// Whether any queue has limits.
+    /// Whether any queue or team has limits.
     pub(crate) is_on: bool,
     pub(crate) sums: OrdMap<LimitScope, Sums>,
     /// What was added for each job, so that it can be subtracted after the job has changed.
@@ -160,7 +168,7 @@ pub(crate) struct LimitIndex {
 impl LimitIndex {
     /// Counts all jobs again. Call this after the queues or the start of any budget counter have changed.
     pub(crate) fn rebuild(cluster: &mut Cluster) {
-        let is_on = cluster.queues.values().any(|queue| !queue.spec.limits.is_empty());
+        let is_on = holders::all(cluster).any(|queue| !queue.spec.limits.is_empty());
         let reset_ms = cluster.budgets.values().map(|counter| counter.reset_ms).min();
         cluster.derived.limits = LimitIndex { is_on, reset_ms, ..LimitIndex::default() };
         let jobs = cluster.jobs.values().take_while(|_| is_on).filter(|job| !job.state.ended());
@@ -209,9 +217,8 @@ impl LimitIndex {
 /// Adds a share to the scopes of a job, or subtracts it. Returns whether the job has any scope.
 fn add(cluster: &mut Cluster, spec: &JobSpec, share: &Share, sign: i64) -> bool {
     let user = spec.counted_user();
-    let all: Vec<_> = scopes(cluster, &spec.queue, &user)
-        .map(|(queue, user)| (scope(queue.id, user), user))
-        .collect();
+    let all: Vec<_> =
+        scopes(cluster, spec, &user).map(|(queue, user)| (scope(queue.id, user), user)).collect();
     for (key, user) in &all {
         let since_ms = cluster.budgets.get(*key).map_or(0, |counter| counter.since_ms);
         let index = &mut cluster.derived.limits;

@@ -8,6 +8,7 @@ use crate::{
     model::{AllocationId, Earlier, Feature, JobId, NodeId, Place, reasons::Misfit},
     scheduler::{
         jobs::{Hold, JobSpec},
+        limits::holders,
         nodes::Allocation,
         queues::{GivenBack, Queue},
     },
@@ -45,16 +46,16 @@ fn is_on(cluster: &Cluster, victim: &Allocation, nodes: &BTreeSet<NodeId>) -> bo
     cluster.reach(victim).iter().any(|node| nodes.contains(node))
 }
 
-/// Whether a gang counts toward a GPU limit of a job's queues, so that the job may need it to stop wherever it runs.
+/// Whether a gang counts toward a GPU limit of a job's queues or teams, so that the job may need it to stop wherever it runs.
 pub fn shares_limit(cluster: &Cluster, spec: &JobSpec, victim: &Allocation) -> bool {
     let job = victim.owner.job().filter(|_| cluster.has(Feature::VictimsForLimits));
     let job = job.filter(|_| cluster.is_gang(victim.id)).and_then(|id| cluster.jobs.get(id));
-    let theirs = job.map_or(Vec::new(), |job| cluster.queue_line(&job.spec.queue));
+    let theirs = job.map_or(Vec::new(), |job| holders::of_job(cluster, &job.spec));
     let is_shared = |queue: &&Queue| {
         queue.spec.quotas().any(|(_, quota)| quota.limit_gpus.is_some())
             && theirs.iter().any(|other| other.id == queue.id)
     };
-    cluster.queue_line(&spec.queue).iter().any(is_shared)
+    holders::of_job(cluster, spec).iter().any(is_shared)
 }
 
 /// The GPUs that queues regain before a pending placement with these victims is bound. A gang whose next attempt has a

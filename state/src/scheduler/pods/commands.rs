@@ -141,13 +141,16 @@ impl Cluster {
                 .map(|gang| u64::from(gang.workers) * u64::from(gang.resources.cpus.max(1)));
             (spec.gpus(), if spec.gpus() == 0 { cpus.sum::<u64>() } else { 0 })
         };
-        if (&spec.tenant, &spec.queue) != (&old.tenant, &old.queue) || size(spec) > size(&old) {
+        let is_moved = (&spec.tenant, &spec.queue) != (&old.tenant, &old.queue)
+            || spec.team.is_some() && spec.team != old.team;
+        if is_moved || size(spec) > size(&old) {
             let reply = self.submit_job(spec, by, outcome)?;
             self.cancel_job(id, by, outcome).expect("the job is waiting");
             return Ok(reply);
         }
         let (mut new, pool_rules) = self.accepted_spec(spec, by)?;
         (new.user, new.run) = (old.user.clone(), old.run.clone());
+        new.team = old.team.clone();
         crate::scheduler::limits::checks::check_change(
             self,
             self.jobs.get(id).expect("looked up above"),

@@ -4,7 +4,7 @@ use crate::{
     Cluster,
     model::{
         Answer, Earlier, FieldError, QueueId, Reply,
-        reasons::{Absent, Counted, Problem, Refusal},
+        reasons::{Absent, Counted, Problem, Refusal, TeamProblem},
     },
     scheduler::{
         claims::{Claims, LEASED_QUEUE},
@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// The queue of jobs that name none.
-const DEFAULT: &str = "default";
+pub(crate) const DEFAULT: &str = "default";
 /// The most queues that a message lists.
 const NAMED: usize = 20;
 
@@ -104,6 +104,9 @@ impl Cluster {
         if let Some(filler) = self.fillers.values().find(names) {
             let filler = filler.spec.name.clone();
             return Err(Refusal::QueueHasFiller { queue: name.to_owned(), filler });
+        }
+        if self.queues.len() == 1 && !self.teams.is_empty() {
+            return Err(FieldError::invalid("name", Problem::Team(TeamProblem::LastQueue)).into());
         }
         let live = self.jobs.values().filter(|job| !job.state.ended() && job.spec.queue == name);
         if let Some(job) = live.map(|job| job.id).next()

@@ -15,12 +15,13 @@ use crate::{
     scheduler::{
         claims::Claims,
         jobs::{JobSpec, JobState},
+        limits::holders,
         nodes::{Allocation, Owner, StopReason},
         queues::{KeptGpus, ModelGpus, Queue, Windows, of_model},
     },
 };
 
-/// The GPUs that each queue is about to get back from preempted gangs.
+/// The GPUs that each queue and team is about to get back from preempted gangs.
 pub type GivenBack = BTreeMap<QueueId, ModelGpus>;
 
 impl Queue {
@@ -143,7 +144,7 @@ impl Cluster {
         back: &mut GivenBack,
     ) -> Result<(), Misfit> {
         self.check_borrowed(spec, gang, victim, back)?;
-        give_back(back, &self.queue_line(&victim.queue), &self.gpus_of_gang(gang));
+        give_back(back, &holders::of_job(self, victim), &self.gpus_of_gang(gang));
         Ok(())
     }
 
@@ -194,7 +195,7 @@ impl Cluster {
         for one in gangs.into_iter().filter_map(|id| self.allocations.get(id)) {
             let Owner::Gang { job, .. } = one.owner else { continue };
             let Some(job) = self.jobs.get(job).filter(|job| !job.spec.is_extra()) else { continue };
-            give_back(&mut back, &self.queue_line(&job.spec.queue), &self.gpus_of_gang(one));
+            give_back(&mut back, &holders::of_job(self, &job.spec), &self.gpus_of_gang(one));
         }
         back
     }
@@ -264,7 +265,7 @@ impl Cluster {
 
     /// The GPUs that all guarantees need together, by model, and in total under the empty name. A queue needs the
     /// larger of its own guarantee and the sum for the queues below it.
-    fn guaranteed_gpus(&self) -> BTreeMap<&str, u64> {
+    pub fn guaranteed_gpus(&self) -> BTreeMap<&str, u64> {
         let mut queues: Vec<&Queue> = self.queues.values().collect();
         queues.sort_by_cached_key(|queue| self.queue_line(&queue.spec.name).len());
         let mut below: BTreeMap<Option<&str>, BTreeMap<&str, u64>> = BTreeMap::new();

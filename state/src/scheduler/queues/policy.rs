@@ -43,9 +43,9 @@ pub struct QueuePolicy {
     pub default_memory_per_node_mib: u64,
     /// The memory per CPU of a job to which neither of the other memory defaults applies.
     pub default_memory_per_cpu_mib: u64,
-    /// The only tenants that may submit jobs. An accounting label does not count, because any user can choose one.
+    /// The only tenants and teams that may submit jobs. An accounting label does not count, because any user can choose one.
     pub allow_accounts: BTreeSet<String>,
-    /// The tenants and accounting labels whose jobs are rejected.
+    /// The tenants, teams and accounting labels whose jobs are rejected.
     pub deny_accounts: BTreeSet<String>,
     /// A job is warned when all of its GPUs have been idle for this long.
     pub idle_warn_ms: u64,
@@ -134,13 +134,23 @@ impl Policies<'_> {
         }
     }
 
-    /// The name for which the queue rejects a job with this tenant and accounting label, if it does.
-    pub fn rejected<'n>(&self, tenant: &'n str, label: Option<&'n str>) -> Option<&'n str> {
-        if self.accounts(|one| &one.allow_accounts).is_some_and(|all| !all.contains(tenant)) {
-            return Some(tenant);
+    /// The name for which the queue rejects a job with this tenant, accounting label and teams, if it does. `teams` are
+    /// the job's team and those above it.
+    pub fn rejected<'n>(
+        &self,
+        tenant: &'n str,
+        label: Option<&'n str>,
+        teams: &[&'n str],
+    ) -> Option<&'n str> {
+        let names = || teams.iter().copied().chain([tenant]);
+        if self
+            .accounts(|one| &one.allow_accounts)
+            .is_some_and(|all| !names().any(|name| all.contains(name)))
+        {
+            return names().next();
         }
         let denied = self.accounts(|one| &one.deny_accounts)?;
-        [tenant].into_iter().chain(label).find(|name| denied.contains(*name))
+        names().chain(label).find(|name| denied.contains(*name))
     }
 
     fn accounts(&self, list: fn(&QueuePolicy) -> &BTreeSet<String>) -> Option<&BTreeSet<String>> {
@@ -157,7 +167,7 @@ impl Cluster {
     /// Checks a new job against its queue's policy, and returns the job with the queue's defaults.
     pub fn admit<'s>(&self, spec: &'s JobSpec) -> Result<Cow<'s, JobSpec>, FieldError> {
         let policies = self.policies(&spec.queue);
-        check_account(&policies, &spec.queue, spec)?;
+        check_account(self, &policies, &spec.queue, spec)?;
         let policy = policies.without_accounts();
         if policy == QueuePolicy::default() && spec.pools().next().is_none() {
             return Ok(Cow::Borrowed(spec));
@@ -205,7 +215,7 @@ impl Cluster {
         {
             return Err(FieldError::invalid("pool", Problem::Roles(RoleProblem::Unsupported)));
         }
-        check_account(&self.policies(pool), pool, spec)
+        check_account(self, &self.policies(pool), pool, spec)
     }
 
     fn check_time(&self, spec: &JobSpec) -> Result<(), FieldError> {
@@ -230,7 +240,7 @@ impl Cluster {
     ) -> Result<(), FieldError> {
         let (policies, moves) = (self.policies(&new.queue), new.queue != old.queue);
         if moves {
-            check_account(&policies, &new.queue, new)?;
+            check_account(self, &policies, &new.queue, new)?;
         }
         let limit_ms = |spec: &JobSpec| spec.time_limit_ms.unwrap_or(u64::MAX);
         let is_checked = match names_limit {
@@ -246,8 +256,14 @@ impl Cluster {
     }
 }
 
-fn check_account(policies: &Policies<'_>, queue: &str, spec: &JobSpec) -> Result<(), FieldError> {
-    let Some(account) = policies.rejected(&spec.tenant, spec.account.as_deref()) else {
+fn check_account(
+    cluster: &Cluster,
+    policies: &Policies<'_>,
+    queue: &str,
+    spec: &JobSpec,
+) -> Result<(), FieldError> {
+    let teams = cluster.teams.names_above(spec.team.as_deref());
+    let Some(account) = policies.rejected(&spec.tenant, spec.account.as_deref(), &teams) else {
         return Ok(());
     };
     let problem =

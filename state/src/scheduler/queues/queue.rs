@@ -8,7 +8,11 @@
 //! uses only integer arithmetic, so all replicas compute the same result. The planner, not this module, decides the
 //! scheduling order.
 
-use std::{collections::BTreeMap, str::FromStr};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    str::FromStr,
+    sync::Arc,
+};
 
 use rowen_derive::Deserialize;
 use rowen_planted::{Bug, planted};
@@ -16,21 +20,17 @@ use serde::Serialize;
 
 use crate::{
     Cluster,
-    model::{
-        AllocationId, Earlier, FieldError, GpuMask, GuaranteedShape, JobId, NodeId, Place, QueueId,
-        Since, Table,
-        reasons::{Misfit, Problem},
-        rules,
-    },
+    model::{FieldError, GuaranteedShape, QueueId, Since, Table, reasons::Problem, rules},
     scheduler::{
         jobs::{
-            Job, JobSpec, LabelRule,
+            JobSpec, LabelRule,
             spec::{MAX_PRIORITY, MAX_VALUE_MICROS},
             tolerance::MAX_TOLERANCE_MS,
         },
         limits::QueueLimits,
-        nodes::{Owner, pools},
-        queues::{Cell, KeptGpus, QueuePolicy},
+        nodes::pools,
+        queues::{Cell, QueuePolicy},
+        teams::Member,
     },
 };
 
@@ -39,6 +39,7 @@ pub(crate) const QUEUES: usize = 1_024;
 /// The maximum depth of the queue tree.
 const DEPTH: usize = 8;
 const MAX_GPUS: u64 = 1 << 32;
+const MAX_MEMBERS: u64 = 1_024;
 const MAX_WEIGHT: u64 = 1_000_000;
 const MAX_MIN_RUN_MS: u64 = 30 * 86_400_000;
 /// A user who has no GPUs of a queue is forgotten there once less than this of the past use still counts.
@@ -141,7 +142,9 @@ pub struct QueueSpec {
     /// A `max_tolerance_ms` of 0 is the operator's choice, instead of the absence of a limit.
     pub forbids_tolerance: Since<7, bool>,
     /// The limits on the number, size and GPU-hours of its jobs.
-    pub limits: Since<7, std::sync::Arc<QueueLimits>>,
+    pub limits: Since<7, Arc<QueueLimits>>,
+    /// The only users, groups and teams whose jobs it accepts: see [`Member`]. If empty, it accepts everybody's.
+    pub members: Since<8, Arc<BTreeSet<String>>>,
 }
 
 impl QueueSpec {
@@ -170,6 +173,7 @@ impl QueueSpec {
             max_tolerance_ms: 0.into(),
             forbids_tolerance: false.into(),
             limits: Default::default(),
+            members: Default::default(),
             policy: Default::default(),
             replica_value_micros: None.into(),
         }
@@ -207,6 +211,8 @@ impl QueueSpec {
         rules::range("user_limit_gpus", self.user_limit_gpus.unwrap_or(0), 0, MAX_GPUS)?;
         self.policy.validate()?;
         self.limits.validate()?;
+        rules::range("members", self.members.len() as u64, 0, MAX_MEMBERS)?;
+        Member::check_all("members", self.members.iter(), |_| true)?;
         rules::range("replica_value", self.replica_value_micros.unwrap_or(0), 0, MAX_VALUE_MICROS)?;
         GuaranteedShape::validate_all(&self.shapes)
     }
@@ -241,7 +247,7 @@ fn check_quota(field: &str, quota: &Quota) -> Result<(), FieldError> {
     Ok(())
 }
 
-/// A queue.
+/// A queue, or the account of a [team](crate::scheduler::teams).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Queue {
     /// Its id.
@@ -348,7 +354,7 @@ impl Queue {
     }
 
     /// Charges GPUs to a user, or gives them back.
-    fn user_uses(&mut self, spec: &JobSpec, gpus: u64, charge: Charge, now_ms: u64) {
+    pub(super) fn user_uses(&mut self, spec: &JobSpec, gpus: u64, charge: Charge, now_ms: u64) {
         let share = self.users.entry(spec.counted_user().into_owned()).or_default();
         (share.spent_gpu_ms, share.spent_ms) = (share.spent_at(now_ms), now_ms);
         let count = if spec.is_extra() { &mut *share.extra_gpus } else { &mut share.gpus };
@@ -379,7 +385,7 @@ impl Queue {
     }
 
     /// Charges GPUs to the queue, or gives them back. What it has used until now is booked first.
-    fn change(&mut self, gpus: &ModelGpus, is_extra: bool, charge: Charge, now_ms: u64) {
+    pub(super) fn change(&mut self, gpus: &ModelGpus, is_extra: bool, charge: Charge, now_ms: u64) {
         (self.spent_gpu_ms, self.spent_ms) = (self.spent_at(now_ms), now_ms);
         let all = if is_extra { &mut *self.extra } else { &mut self.used };
         for (model, gpus) in gpus.iter().filter(|(_, gpus)| **gpus > 0) {
@@ -403,7 +409,7 @@ impl Queue {
         }
     }
 
-    fn is_over(&self) -> bool {
+    pub(super) fn is_over(&self) -> bool {
         let over = |(model, quota): (&str, Quota)| {
             quota.limit_gpus.is_some_and(|limit| self.used_of(model) > limit)
         };
@@ -549,209 +555,6 @@ impl Cluster {
         let lines = self.queues.values().map(|queue| self.queue_line(&queue.spec.name));
         let below = lines.filter_map(|line| line.iter().position(|above| above.spec.name == name));
         below.max().unwrap_or(0)
-    }
-
-    /// The GPUs of `places`, by model.
-    pub fn gpus_of(&self, places: &[Place]) -> ModelGpus {
-        let mut gpus = ModelGpus::new();
-        for place in places {
-            let Some(node) = self.nodes.get(place.node) else { continue };
-            if place.gpus.is_empty() {
-                continue;
-            }
-            match gpus.get_mut(&node.gpu_model) {
-                Some(sum) => *sum += u64::from(place.gpus.count()),
-                None => drop(gpus.insert(node.gpu_model.clone(), place.gpus.count().into())),
-            }
-        }
-        gpus
-    }
-
-    /// All GPUs of `nodes`, by model.
-    pub(crate) fn gpus_on(&self, nodes: &[NodeId]) -> ModelGpus {
-        let nodes = nodes.iter().filter_map(|id| self.nodes.get(*id));
-        let whole = nodes.map(|node| Place { node: node.id, gpus: node.mask(|_| true) });
-        self.gpus_of(&whole.collect::<Vec<_>>())
-    }
-
-    /// The GPUs of `places`, by model, without those that the job has already: a gang that grows may keep GPUs.
-    pub fn held_beside(&self, id: JobId, places: &[Place]) -> ModelGpus {
-        let own = self.jobs.get(id).and_then(|job| self.allocations.get(job.allocation?));
-        let mut has: BTreeMap<NodeId, GpuMask> = BTreeMap::new();
-        for task in own.iter().flat_map(|own| &own.tasks).filter(|task| !task.released) {
-            let mask = has.entry(task.node).or_default();
-            *mask = mask.or(task.gpus);
-        }
-        let beside = |place: &Place| {
-            let own = has.get(&place.node).copied().unwrap_or_default();
-            Place { gpus: place.gpus.without(own), ..*place }
-        };
-        self.gpus_of(&places.iter().map(beside).collect::<Vec<_>>())
-    }
-
-    /// How many more GPUs `places` have than are charged for the job already, by model. Only the numbers count. So a
-    /// node that takes the place of a lost one adds nothing, though the job has both until it is certain that nothing
-    /// runs on the lost one.
-    pub fn beyond(&self, id: JobId, places: &[Place]) -> ModelGpus {
-        let Some(job) = self.jobs.get(id) else { return ModelGpus::new() };
-        let own = job.allocation.and_then(|own| self.allocations.get(own));
-        let own = own.iter().flat_map(|own| &own.tasks).filter(|task| !task.released);
-        let own: Vec<Place> = own.map(|task| Place { node: task.node, gpus: task.gpus }).collect();
-        let held = job.hold.as_ref().map_or(&[][..], |hold| &hold.places);
-        let counted = [self.gpus_of(&own), self.held_beside(id, held), KeptGpus::idle(self, job)];
-        let mut more = KeptGpus::on(self, &job.spec, places);
-        for (model, gpus) in &mut more {
-            let counts = counted.iter().filter_map(|counted| counted.get(model)).sum();
-            *gpus = gpus.saturating_sub(counts);
-        }
-        more.retain(|_, gpus| *gpus > 0);
-        more
-    }
-
-    /// Checks that these additional GPUs of a job exceed no limit of its queue or an ancestor, including their per-user
-    /// limits.
-    pub fn check_limits(&self, spec: &JobSpec, more: &ModelGpus) -> Result<(), Misfit> {
-        match spec.is_extra() {
-            true => self.check_extra_limits(spec, more),
-            false => self.check_limits_after(spec, more, &BTreeMap::new()),
-        }
-    }
-
-    /// Like [`Cluster::check_limits`], after the queues have released the GPUs in `back`.
-    pub fn check_limits_after(
-        &self,
-        spec: &JobSpec,
-        more: &ModelGpus,
-        back: &BTreeMap<QueueId, ModelGpus>,
-    ) -> Result<(), Misfit> {
-        let (none, gpus) = (ModelGpus::new(), more.values().sum());
-        for queue in self.queue_line(&spec.queue) {
-            if let Some(limit_gpus) = queue.user_limit_passed(&spec.counted_user(), gpus) {
-                return Err(Misfit::OverUserLimit { queue: queue.id, limit_gpus });
-            }
-            let back = back.get(&queue.id).unwrap_or(&none);
-            let change = |model: &str| -(of_model(back, model) as i64);
-            if let Some((_, limit_gpus)) = queue.limit_passed(|model| of_model(more, model), change)
-            {
-                return Err(Misfit::OverLimit { queue: queue.id, limit_gpus });
-            }
-        }
-        Ok(())
-    }
-
-    /// Charges GPUs to the queue of a job and to the queues above it, or gives them back.
-    pub(crate) fn queue_uses(&mut self, spec: &JobSpec, gpus: &ModelGpus, charge: Charge) {
-        if self.queues.is_empty() {
-            return;
-        }
-        let now_ms = self.meta.now_ms;
-        let line = self.queue_line(&spec.queue);
-        let line: Vec<QueueId> = line.iter().map(|queue| queue.id).collect();
-        for id in line {
-            let queue = self.queues.get_mut(id).expect("the job is queued");
-            queue.change(gpus, spec.is_extra(), charge, now_ms);
-            if Earlier::Users.is_in(self.meta.version) {
-                queue.user_uses(spec, gpus.values().sum(), charge, now_ms);
-            }
-        }
-    }
-
-    /// Charges the GPUs of a filler's instance to a queue and to the queues above it, or gives them back. The instance
-    /// runs already, so a queue may pass its limit by this.
-    pub(crate) fn queue_keeps(&mut self, id: QueueId, gpus: &ModelGpus, charge: Charge) {
-        let line = self.queues.get(id).map(|queue| self.queue_line(&queue.spec.name));
-        let line: Vec<QueueId> = line.iter().flatten().map(|queue| queue.id).collect();
-        for id in line {
-            let queue = self.queues.get_mut(id).expect("the job is queued");
-            queue.change(gpus, false, charge, self.meta.now_ms);
-            queue.over |= charge == Charge::Taken && queue.is_over();
-        }
-    }
-
-    /// Lets a job's queues temporarily exceed their limits, because the job has the GPUs of its next attempt before it
-    /// has released the old ones.
-    pub(crate) fn may_be_over(&mut self, job: JobId) {
-        let Some(job) = self.jobs.get(job).filter(|_| !self.queues.is_empty()) else { return };
-        let line = self.queue_line(&job.spec.queue).into_iter();
-        for id in line.filter(|queue| queue.is_over()).map(|queue| queue.id).collect::<Vec<_>>() {
-            self.queues.get_mut(id).expect("the job is queued").over = true;
-        }
-    }
-
-    /// Recounts the usage of each queue and user from the allocations, pending placements, spare and exclusive nodes.
-    pub(crate) fn counted_uses(&self) -> BTreeMap<QueueId, (ModelGpus, BTreeMap<String, u64>)> {
-        let mut uses: BTreeMap<QueueId, (ModelGpus, BTreeMap<String, u64>)> =
-            self.queues.iter().map(|(id, _)| (id, Default::default())).collect();
-        let mut add = |job: &Job, gpus: ModelGpus| {
-            for queue in self.queue_line(&job.spec.queue) {
-                let (sums, users) = uses.get_mut(&queue.id).expect("every queue is listed");
-                let own: u64 = gpus.values().sum();
-                if self.has(Earlier::Users) && own > 0 {
-                    *users.entry(job.spec.counted_user().into_owned()).or_default() += own;
-                }
-                for (model, gpus) in &gpus {
-                    *sums.entry(model.clone()).or_default() += gpus;
-                }
-            }
-        };
-        for allocation in self.allocations.values() {
-            let Owner::Gang { job, .. } = allocation.owner else { continue };
-            let Some(job) = self.jobs.get(job).filter(|job| !job.spec.is_extra()) else { continue };
-            let kept = allocation.tasks.iter().filter(|task| !task.released);
-            let places: Vec<Place> =
-                kept.map(|task| Place { node: task.node, gpus: task.gpus }).collect();
-            add(job, self.gpus_of(&places));
-        }
-        for job in self.jobs.values() {
-            if let Some(hold) = &job.hold {
-                add(job, self.held_beside(job.id, &hold.places));
-            }
-            if !job.spares.is_empty() {
-                add(job, self.gpus_on(&job.spares));
-            }
-            if job.spec.shape.nodes.exclusive.is_some() {
-                add(job, KeptGpus::idle(self, job));
-            }
-        }
-        for instance in self.allocations.values() {
-            let Some(own) = instance.service.guaranteed.and_then(|id| self.queues.get(id)) else {
-                continue;
-            };
-            for queue in self.queue_line(&own.spec.name) {
-                let (sums, _) = uses.get_mut(&queue.id).expect("every queue is listed");
-                for (model, gpus) in self.instance_gpus(instance) {
-                    *sums.entry(model).or_default() += gpus;
-                }
-            }
-        }
-        uses
-    }
-
-    /// Counts anew what each queue has, after a queue was added or changed.
-    pub(crate) fn recount_queues(&mut self) {
-        let now_ms = self.meta.now_ms;
-        for (id, (used, users)) in self.counted_uses() {
-            let queue = self.queues.get_mut(id).expect("just listed");
-            (queue.spent_gpu_ms, queue.spent_ms) = (queue.spent_at(now_ms), now_ms);
-            queue.used = used;
-            for share in queue.users.values_mut() {
-                (share.spent_gpu_ms, share.spent_ms, share.gpus) =
-                    (share.spent_at(now_ms), now_ms, 0);
-            }
-            for (user, gpus) in users {
-                let new = UserShare { spent_ms: now_ms, ..UserShare::default() };
-                queue.users.entry(user).or_insert(new).gpus = gpus;
-            }
-            queue.over = queue.is_over();
-        }
-        self.recount_extras();
-    }
-
-    /// GPUs that an allocation still has.
-    pub fn gpus_of_allocation(&self, id: AllocationId) -> u64 {
-        let tasks = self.allocations.get(id).into_iter().flat_map(|allocation| &allocation.tasks);
-        let kept = tasks.filter(|task| !task.released);
-        kept.map(|task| u64::from(task.gpus.count())).sum()
     }
 }
 

@@ -10,6 +10,7 @@ use crate::{
     model::{Place, QueueId, reasons::Misfit},
     scheduler::{
         jobs::{Job, JobSpec},
+        limits::holders,
         nodes::{Allocation, Owner},
         queues::{ModelGpus, Queue, of_model, queue::Charge},
     },
@@ -80,7 +81,7 @@ impl Cluster {
         gpus: &ModelGpus,
     ) -> Result<(), Misfit> {
         let more = |model: &str| of_model(gpus, model) as i64;
-        self.queue_line(&spec.queue).into_iter().try_for_each(|queue| {
+        holders::of_job(self, spec).into_iter().try_for_each(|queue| {
             let limit = queue.limit_with_extras(&spec.counted_user(), gpus, more, more(""));
             limit
                 .map_or(Ok(()), |limit_gpus| Err(Misfit::OverLimit { queue: queue.id, limit_gpus }))
@@ -104,9 +105,10 @@ impl Cluster {
     pub(crate) fn recount_extras(&mut self) {
         let has_extras = |queue: &&Queue| !queue.extra.is_empty();
         let ids: Vec<QueueId> =
-            self.queues.values().filter(has_extras).map(|queue| queue.id).collect();
+            holders::all(self).filter(has_extras).map(|queue| queue.id).collect();
+        let now_ms = self.meta.now_ms;
         for id in ids {
-            self.queues.get_mut(id).expect("it was just listed").forget_extras(self.meta.now_ms);
+            holders::get_mut(self, id).forget_extras(now_ms);
         }
         let all: Vec<(Arc<JobSpec>, ModelGpus)> = self
             .running_extras()

@@ -11,6 +11,7 @@ use crate::{
     scheduler::{
         claims::Claims,
         jobs::{Job, JobSpec, JobState, TaskOf},
+        limits::holders,
         nodes::StopReason,
         plans::ReplicaDecision,
         queues::queue::Charge,
@@ -254,7 +255,7 @@ impl Cluster {
         if new.gpus() <= old.gpus() {
             return Ok(());
         }
-        let queues = self.queue_line(&new.queue).into_iter();
+        let queues = holders::of_job(self, new).into_iter();
         let limits =
             queues.flat_map(|queue| [queue.spec.quota.limit_gpus, queue.spec.user_limit_gpus]);
         let all = self

@@ -39,9 +39,10 @@ impl Cluster {
         let Some(at) = owner.find(UserKind::Member.prefix()) else {
             return self.secrets_of(owner).count();
         };
-        let team = &owner[..at + UserKind::Member.prefix().len()];
-        let from_first = self.secrets.range(SecretId { owner: team.into(), name: String::new() }..);
-        from_first.take_while(|(id, _)| id.owner.starts_with(team)).count()
+        let members = &owner[..at + UserKind::Member.prefix().len()];
+        let from_first =
+            self.secrets.range(SecretId { owner: members.into(), name: String::new() }..);
+        from_first.take_while(|(id, _)| id.owner.starts_with(members)).count()
     }
 
     pub(crate) fn remove_secrets_of_tenant(&mut self, tenant: &str) {

@@ -233,6 +233,7 @@ fn job(number: u64) -> JobSpec {
         shape: Default::default(),
         control: Box::default(),
         account: None.into(),
+        team: None.into(),
     }
 }
 

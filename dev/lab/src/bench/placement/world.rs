@@ -224,6 +224,7 @@ pub(crate) fn gang(gpus: u32, each: u32, required: Option<Level>) -> JobSpec {
         shape: Default::default(),
         control: Box::default(),
         account: None.into(),
+        team: None.into(),
     }
 }
 

@@ -7,7 +7,7 @@ use std::{
 };
 
 use anyhow::{Context as _, Result};
-use rowen_spec::{SiteFiles, SiteQueue, convert_site, sbatch::site_name};
+use rowen_spec::{AccountsAs, SiteFiles, SiteQueue, convert_site, sbatch::site_name};
 use rowen_state::{
     model::LimitKind,
     scheduler::queues::{QueueSpec, Quota},
@@ -35,7 +35,10 @@ impl SiteLimits {
             rowen_text::read(&path.to_string_lossy(), MAX_BYTES as u64)
                 .map(rowen_text::without_fences)
         };
-        let site = convert_site(SiteFiles { conf, dump, partitions: &[] }, &read)?;
+        let site = convert_site(
+            SiteFiles { conf, dump, partitions: &[], accounts: AccountsAs::Tenants },
+            &read,
+        )?;
         let tenants = site.tenants.into_iter().map(|tenant| tenant.name).collect();
         let all = SiteLimits { tenants, notes: site.limit_notes, ..SiteLimits::of(&site.queues) };
         for queue in &all.queues {

@@ -2,7 +2,7 @@
 //!
 //! A person with an existing binding keeps the bound name. Anyone else receives the first valid name that is not taken.
 
-use rowen_state::{Cluster, access::Binding};
+use rowen_state::{Cluster, access::Binding, scheduler::teams::Teams};
 use sha2::{Digest as _, Sha256};
 
 use super::{Login, SignedIn};
@@ -33,10 +33,15 @@ impl Login {
         let kept = own.iter().find(|one| one.tenant == default.tenant);
         let chosen = kept.map(|one| (*one).clone()).unwrap_or_else(|| {
             let in_other_tenants = own.iter().map(|one| named(&one.user));
-            let may_be_default = view.is_earlier_login(&default)
-                || (configured.is_none() && !is_reserved(&default.user));
+            // The person may have chosen this name, so it must not be that of a login node's user.
+            let may_be_default = !Teams::of(view).has_unix_login(&default.user)
+                && (view.is_earlier_login(&default)
+                    || (configured.is_none() && !is_reserved(&default.user)));
             let default = may_be_default.then(|| default.clone());
-            let exact = exact.map(|name| named(name)).filter(|one| !view.is_earlier_login(one));
+            let is_free = |one: &Binding| {
+                !view.is_earlier_login(one) || Teams::of(view).has_unix_login(&one.user)
+            };
+            let exact = exact.map(|name| named(name)).filter(is_free);
             let mut candidates = in_other_tenants.chain(default).chain(exact);
             candidates.find(|one| view.may_bind(one)).unwrap_or_else(|| {
                 let base = plain(configured.as_ref().unwrap_or(&person.name));

@@ -17,7 +17,7 @@ use rowen_state::{
     commerce::{
         batches::BatchCommand,
         hosting::Hosting,
-        members::{TeamChange, TeamCommand},
+        members::{MemberChange, MemberCommand},
     },
     model::{FillerId, JobChange, JobId, reasons::StopKind},
     scheduler::{
@@ -35,7 +35,7 @@ use self::item::effect;
 use crate::{
     convert::node_name,
     identity::{principal::Principal, rights::Deed},
-    services::{job::tenant::Seen, team},
+    services::{job::tenant::Seen, members},
 };
 
 /// A smaller advance of the clock is the normal delay of a request.
@@ -279,11 +279,14 @@ fn of_command(seen: &Seen<'_>, after: &Cluster, command: &Command) -> Option<Dry
             edit: FillerEdit::Restart | FillerEdit::RestartWith(_) | FillerEdit::Promote,
         } => named("replace the old instances of", "filler", filler(id)?),
         Command::RemoveQueue(name) => named("remove", "queue", name),
+        Command::Team(rowen_state::scheduler::teams::TeamCommand::Remove(name)) => {
+            named("remove", "team", name)
+        }
         Command::CancelReservation(name) => named("cancel", "reservation", name),
         Command::RemoveSecret(name) => named("remove", "secret", name),
-        Command::Team(TeamCommand { tenant, change: TeamChange::Remove(name) }) => {
+        Command::Member(MemberCommand { tenant, change: MemberChange::Remove(name) }) => {
             let stays =
-                team::left_behind(view, tenant, name).into_iter().map(|one| format!(" ({one})"));
+                members::left_behind(view, tenant, name).into_iter().map(|one| format!(" ({one})"));
             let message = format!("revoke the tokens and delete the secrets of member {name}");
             Some(effect("member", name, [message].into_iter().chain(stays).collect()))
         }

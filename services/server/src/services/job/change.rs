@@ -86,7 +86,8 @@ pub(super) fn command(
 ) -> Result<Command, Status> {
     let Seen { view, principal } = *seen;
     let denied = |what: &str| server.audit.denied(principal.to_string(), what.into());
-    if !principal.may(view, Deed::End, job) {
+    if !(principal.may(view, Deed::End, job) || is_for_leads(&change) && principal.leads(view, job))
+    {
         let ends = matches!(change, JobChange::Cancel | JobChange::Requeue);
         let verb = if ends { "end" } else { "change" };
         denied(&format!("{verb} another user's job"));
@@ -111,6 +112,16 @@ pub(super) fn command(
         (JobChange::Requeue, None) => Command::RequeueJob(job.id),
         (change, index) => Command::ChangeJob { job: job.turn(), index, change },
     })
+}
+
+/// Whether a change only cancels a job or changes its priority.
+fn is_for_leads(change: &JobChange) -> bool {
+    match change {
+        JobChange::Set(new) => {
+            *new == Settings { priority: new.priority, nice: new.nice, ..Settings::default() }
+        }
+        change => *change == JobChange::Cancel,
+    }
 }
 
 /// Apply checks the range too, but its error cannot name the roles, and it compares only totals of GPUs.

@@ -44,7 +44,9 @@ pub(crate) async fn submit(
     new.slurm.retain(|key, _| match &**key {
         "SLURM_JOB_NAME" => new.name == old.name,
         "SLURM_JOB_PARTITION" => new.queue == old.queue,
-        "SLURM_JOB_ACCOUNT" => new.tenant == old.accounted_to(),
+        "SLURM_JOB_ACCOUNT" => {
+            new.tenant == old.accounted_to() && new.team == old.team.as_deref().unwrap_or_default()
+        }
         _ => true,
     });
     new.environment = exported(&view, &old);

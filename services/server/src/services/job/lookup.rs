@@ -24,7 +24,7 @@ use crate::{
 /// How many lines of a job's story `GetJob` sends. They are the newest.
 const STORY_LINES: usize = 100;
 
-/// The job that a caller asks for. `text` is its number, `ARRAY_INDEX`, `JOB_ROLE_REPLICA`, or a name that only one live job has. Tenants have numbers of
+/// The job that a caller asks for. `text` is its number, `ARRAY_INDEX`, `JOB_ROLE_REPLICA`, `TENANT/NUMBER`, or a name that only one live job has. Tenants have numbers of
 /// their own for their jobs.
 pub(crate) fn find(archive: &Archive, seen: &Seen<'_>, text: &str) -> Result<Job, Status> {
     check_id(text)?;
@@ -35,6 +35,21 @@ pub(crate) fn find(archive: &Archive, seen: &Seen<'_>, text: &str) -> Result<Job
             None => Some(JobId(number)),
         };
         return get(archive, seen, id.ok_or_else(|| no_job(text))?, text);
+    }
+    // Whoever sees all jobs can use a tenant's own number, as in `lab/7` or `lab/7_3`. A job can also have such a name.
+    if let Some((tenant, rest)) = text
+        .split_once('/')
+        .filter(|(own, _)| seen.principal.tenant().is_none_or(|one| one == *own))
+        && let (number, part) = rest.split_at(rest.find('_').unwrap_or(rest.len()))
+        && let Ok(number) = number.parse()
+        && let Some(id) = numbered(archive, view, tenant, number)?
+        && !view
+            .jobs()
+            .values()
+            .any(|job| job.spec.name == text && !job.state.ended() && seen.has(job))
+    {
+        let number = seen.number(&get(archive, seen, id, text)?);
+        return find(archive, seen, &format!("{number}{part}"));
     }
     // A job of the first release may have a name like 12_3. It is found unless job 12 is an array.
     if let Some((number, Ok(index))) =

@@ -10,12 +10,13 @@ use rowen_state::{
         claims::LEASED_QUEUE,
         jobs::{JobSpec, LabelRule, NodeFilter},
         roles::MAX_ROLES,
+        teams::{Applicant, Teams},
     },
 };
 use rowen_topology::Level;
 use tonic::Status;
 
-use super::tenant::is_closed_to_buyer;
+use super::tenant::{is_buyer, is_closed_to_buyer};
 use crate::{
     convert,
     identity::{account, principal::Principal},
@@ -47,12 +48,28 @@ fn describe_part(
         )));
     }
     let named = Some(request.tenant.as_str()).filter(|name| !name.is_empty());
-    let tenant = account::tenant_for(principal, named.unwrap_or(JobSpec::NO_TENANT));
+    let tenant = account::tenant_for(view, principal, named.unwrap_or(JobSpec::NO_TENANT));
+    let by = principal.in_log(view);
+    let account = named.filter(|name| *name != JobSpec::NO_TENANT);
+    let applicant = Applicant {
+        user: &by.job_user(view),
+        tenant,
+        team: None,
+        account,
+        runs_pods: false,
+        by: &by,
+    };
     let reservation = view.reservations().values().find(|one| one.spec.name == request.reservation);
     let mut names = match reservation {
         _ if request.reservation.is_empty() && request.queues.is_empty() => {
             let names = view.queues().values().map(|queue| queue.spec.name.clone());
             names.chain(view.queues().is_empty().then(|| "default".to_owned())).collect()
+        }
+        _ if request.reservation.is_empty()
+            && request.uses_default_queue
+            && !is_buyer(view, principal) =>
+        {
+            vec![applicant.default_queue(view).to_owned()]
         }
         _ if request.reservation.is_empty() => request.queues.clone(),
         found => Vec::from_iter(found.and_then(|one| one.spec.queue.clone())),
@@ -77,17 +94,23 @@ fn describe_part(
         let known = by_rules.entry(view.labels_of_queue(&queue));
         let known = known.or_insert_with_key(|rules| classes(view, rules, &filter, &features));
         let policies = view.policies(&queue);
-        let mut policy = policies.effective();
+        let mut policy = convert::effective_policy(view, &queue);
         if let Some(own) = principal.tenant() {
             // A tenant must not learn the names of other tenants.
             policy.allow_accounts.retain(|account| account == own);
             policy.deny_accounts =
-                policies.rejected(own, None).map(|_| own.to_owned()).into_iter().collect();
+                policies.rejected(own, None, &[]).map(|_| own.to_owned()).into_iter().collect();
         }
+        let team = applicant.team(view, Some(&queue));
+        let is_rejected =
+            |team| policies.rejected(tenant, named, &Teams::of(view).names_above(team)).is_some();
         v1::QueueNodes {
             classes: known.clone(),
-            policy: Some(convert::queue_policy_to_proto(&policy)),
-            rejects_account: policies.rejected(tenant, named).is_some(),
+            policy: Some(policy),
+            rejects_user: team
+                .clone()
+                .is_ok_and(|team| applicant.check_queue(view, &queue, team).is_err()),
+            rejects_account: team.map_or(true, is_rejected),
             queue,
         }
     };

@@ -7,11 +7,11 @@ use rowen_state::{
     command::{Command, Submission},
     messages::Words,
     model::Reply,
-    scheduler::{jobs::JobSpec, limits::Allowance},
+    scheduler::{jobs::JobSpec, limits::Allowance, teams::Teams},
 };
 use tonic::Status;
 
-use super::{JobApi, checked, lookup, tenant::Seen};
+use super::{JobApi, admitted, checked, lookup, tenant::Seen};
 use crate::{
     batches,
     consensus::log::{Done, refusal_status},
@@ -43,7 +43,7 @@ impl JobApi {
             Prepared::Replayed(done) => done,
             Prepared::New(job) => {
                 let view = self.0.log.view();
-                warnings = budget_warnings(&view, principal, &job.spec);
+                warnings = charge_warnings(&view, principal, &job.spec);
                 warnings.extend(lease_warning(&view, &job.spec));
                 drop(view);
                 self.0.log.propose(principal, job.request, Command::SubmitJob(job.spec)).await?
@@ -180,13 +180,22 @@ impl JobApi {
     }
 }
 
-/// The warnings for a job that is about to be submitted.
-fn budget_warnings(view: &Cluster, principal: &Principal, spec: &JobSpec) -> Vec<String> {
-    let Some(Ok(spec)) = Allowance::apply_in(view).then(|| view.admit(spec)) else {
+/// The warnings about the team and the budgets of a job that is about to be submitted.
+fn charge_warnings(view: &Cluster, principal: &Principal, spec: &JobSpec) -> Vec<String> {
+    let is_needed =
+        Allowance::apply_in(view) || (spec.account.is_some() && !Teams::of(view).is_empty());
+    let Some(Ok(spec)) = is_needed.then(|| admitted(view, principal, spec)) else {
         return Vec::new();
     };
-    let user = principal.in_log(view).job_user(view);
-    convert::limits::budget_warnings(view, &JobSpec { user, ..spec.into_owned() })
+    let label = spec
+        .account
+        .as_ref()
+        .zip(spec.team.as_ref())
+        .filter(|(label, _)| Teams::of(view).named(label).is_none());
+    let label = label.map(|(label, team)| {
+        format!("there is no team {label}, so the job is charged to team {team}")
+    });
+    label.into_iter().chain(convert::limits::budget_warnings(view, &spec)).collect()
 }
 
 /// Warns if a job in a lease could reach its time limit only after the buyer's last lease has ended.

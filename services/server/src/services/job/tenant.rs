@@ -5,12 +5,12 @@
 use rowen_api::v1;
 use rowen_state::{
     Cluster,
-    messages::Words,
+    messages::{Reader, Words},
     model::JobId,
     scheduler::{
         accounting::speaks_for,
         claims::LEASED_QUEUE,
-        jobs::{Job, JobEvent, MAIL_USER},
+        jobs::{Job, JobEvent, JobSpec, MAIL_USER},
     },
 };
 
@@ -74,6 +74,14 @@ impl Seen<'_> {
             answer.replica_of.iter_mut().for_each(|of| of.job = task.number);
         }
         answer.person = self.view.user_of_job(job).name;
+        if self.principal.tenant().is_none()
+            && job.spec.tenant != JobSpec::NO_TENANT
+            && job.number > 0
+        {
+            let tenant = &job.spec.tenant;
+            answer.tenant_job =
+                format!("{tenant}/{}", Words::new(self.view, Reader::Tenant(tenant)).label(job));
+        }
         if let Some(spec) = answer.spec.as_mut()
             && !self.principal.may(self.view, Deed::SeeEnv, job)
         {
@@ -155,10 +163,14 @@ pub(crate) fn is_open_to_buyer(view: &Cluster, tenant: &str, queue: &str) -> boo
         || view.tenant_of_queue(queue).is_some_and(|owner| owner == tenant)
 }
 
-/// A token with the role `buyer` counts even before its tenant may buy anything.
+/// A token with the role `buyer` counts even before its tenant may buy anything. The submitters of a tenant that used the
+/// cluster before it became a buyer do not count, except inside the jobs that it pays for.
 pub(super) fn is_buyer(view: &Cluster, principal: &Principal) -> bool {
     let buys = |tenant| {
-        principal.rights.contains(&Right::Buy) || view.commerce().buyer_named(tenant).is_some()
+        let buyer = view.commerce().buyer_named(tenant);
+        principal.rights.contains(&Right::Buy)
+            || principal.is_in_sold_job
+            || buyer.is_some_and(|buyer| !*buyer.keeps_queues)
     };
     principal.tenant().is_some_and(buys)
 }

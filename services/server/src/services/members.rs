@@ -10,7 +10,7 @@ use rowen_state::{
     commerce::{
         Commerce,
         market::LeasePhase,
-        members::{TeamChange, TeamCommand},
+        members::{MemberChange, MemberCommand},
     },
     messages::Words,
     model::{Feature, reasons::Refusal},
@@ -30,27 +30,27 @@ use crate::{
     server::Server,
 };
 
-pub(crate) struct TeamApi(pub(crate) Arc<Server>);
+pub(crate) struct MemberApi(pub(crate) Arc<Server>);
 
 type Answer<T> = Result<Response<T>, Status>;
 
-impl TeamApi {
+impl MemberApi {
     async fn change(
         &self,
         principal: &Principal,
         (id, tenant): (Option<v1::RequestId>, &str),
         member: &str,
-        change: TeamChange,
+        change: MemberChange,
     ) -> Result<v1::MemberChanged, Status> {
         let (id, tenant) =
             (convert::request_id(id).map_err(invalid)?, one_tenant(principal, tenant)?);
-        let command = TeamCommand { tenant: tenant.clone(), change };
-        self.0.log.propose(principal, id, Command::Team(command)).await?;
+        let command = MemberCommand { tenant: tenant.clone(), change };
+        self.0.log.propose(principal, id, Command::Member(command)).await?;
         Ok(v1::MemberChanged { member: member.to_owned(), tenant, warnings: Vec::new() })
     }
 }
 
-impl v1::team_service_server::TeamService for TeamApi {
+impl v1::team_service_server::TeamService for MemberApi {
     async fn list_members(
         &self,
         request: Request<v1::ListMembersRequest>,
@@ -92,8 +92,11 @@ impl v1::team_service_server::TeamService for TeamApi {
         let principal = principal(&request)?;
         let v1::InviteMemberRequest { request, tenant, member, is_admin, secret_sha256 } =
             request.into_inner();
-        let change =
-            TeamChange::Invite { member: member.clone(), is_admin, secret: secret(secret_sha256)? };
+        let change = MemberChange::Invite {
+            member: member.clone(),
+            is_admin,
+            secret: secret(secret_sha256)?,
+        };
         self.change(&principal, (request, &tenant), &member, change).await.map(Response::new)
     }
 
@@ -117,7 +120,8 @@ impl v1::team_service_server::TeamService for TeamApi {
                 Words::new(&view, principal.reader()),
             ));
         }
-        let change = TeamChange::Rotate { member: member.clone(), secret: secret(secret_sha256)? };
+        let change =
+            MemberChange::Rotate { member: member.clone(), secret: secret(secret_sha256)? };
         self.change(&principal, (request, &tenant), &member, change).await.map(Response::new)
     }
 
@@ -127,7 +131,7 @@ impl v1::team_service_server::TeamService for TeamApi {
     ) -> Answer<v1::MemberChanged> {
         let principal = principal(&request)?;
         let v1::SetMemberRequest { request, tenant, member, is_admin } = request.into_inner();
-        let change = TeamChange::SetAdmin { member: member.clone(), is_admin };
+        let change = MemberChange::SetAdmin { member: member.clone(), is_admin };
         self.change(&principal, (request, &tenant), &member, change).await.map(Response::new)
     }
 
@@ -137,7 +141,7 @@ impl v1::team_service_server::TeamService for TeamApi {
     ) -> Answer<v1::MemberChanged> {
         let principal = principal(&request)?;
         let v1::RemoveMemberRequest { request, tenant, member } = request.into_inner();
-        let (change, view) = (TeamChange::Remove(member.clone()), self.0.log.view());
+        let (change, view) = (MemberChange::Remove(member.clone()), self.0.log.view());
         let removed = self.change(&principal, (request, &tenant), &member, change).await?;
         let tenant = removed.tenant.clone();
         let warnings = self
@@ -152,7 +156,7 @@ impl v1::team_service_server::TeamService for TeamApi {
     async fn set_privacy(&self, request: Request<v1::SetPrivacyRequest>) -> Answer<v1::Privacy> {
         let principal = principal(&request)?;
         let v1::SetPrivacyRequest { request, tenant, stores_responses } = request.into_inner();
-        let change = TeamChange::StoreResponses(stores_responses);
+        let change = MemberChange::StoreResponses(stores_responses);
         let tenant = self.change(&principal, (request, &tenant), "", change).await?.tenant;
         Ok(Response::new(v1::Privacy { tenant, stores_responses }))
     }

@@ -17,13 +17,13 @@ fn is_admin(visit: &Visit) -> bool {
 
 async fn members(visit: &Visit, tenant: &str) -> Result<Vec<v1::Member>> {
     let request = v1::ListMembersRequest { tenant: tenant.to_owned() };
-    Ok(visit.call.teams().list_members(request).await?.into_inner().members)
+    Ok(visit.call.members().list_members(request).await?.into_inner().members)
 }
 
 pub(super) async fn own(visit: &Visit) -> Result<Reply> {
     Ok(Reply::redirect(&match &*visit.who.tenant {
         "" => url(&["market"], &[]),
-        tenant => url(&["team", tenant], &[]),
+        tenant => url(&["members", tenant], &[]),
     }))
 }
 
@@ -31,7 +31,7 @@ pub(super) async fn show(visit: &Visit, tenant: &str) -> Result<Page> {
     let (members, buyer) =
         (members(visit, tenant).await?, super::buyers::fetch(visit, tenant).await?);
     let row = |member: &v1::Member| {
-        let button = |label, form| link_button(label, &["team", tenant, &member.name, form]);
+        let button = |label, form| link_button(label, &["members", tenant, &member.name, form]);
         let is_own = visit.may("buy") && member.name == visit.who.user;
         html! {
             td { (member.name) } td { @if member.is_admin { "Administrator" } @else { "Member" } } td { (badge(&member.state)) }
@@ -45,7 +45,7 @@ pub(super) async fn show(visit: &Visit, tenant: &str) -> Result<Page> {
     };
     let headings = ["Name", "Role", "State", "Invited by", "Expires", "Action"];
     let body = html! {
-        div.heading { h1 { "Team of " (tenant) } @if is_admin(visit) { (link_button("Invite a member", &["team", tenant, "invite"])) } }
+        div.heading { h1 { "Members of " (tenant) } @if is_admin(visit) { (link_button("Invite a member", &["members", tenant, "invite"])) } }
         (card("members", "Members", html! {
             (table("Members", &headings, members.iter().map(row), "There are no members. Ask the seller to invite an administrator."))
             p.muted { "Members share the credit and the limits of " (tenant) "." }
@@ -55,17 +55,17 @@ pub(super) async fn show(visit: &Visit, tenant: &str) -> Result<Page> {
                 @if buyer.stores_no_responses { "Responses are not stored." }
                 @else { "If the seller has enabled it, Responses are stored encrypted for a limited time, so that conversations can refer to them." }
             }
-            @if visit.may("buy") { (link_button("Change…", &["team", tenant, "privacy"])) }
+            @if visit.may("buy") { (link_button("Change…", &["members", tenant, "privacy"])) }
         }))
     };
-    Ok(Page::live(format!("Team of {tenant}"), body))
+    Ok(Page::live(format!("Members of {tenant}"), body))
 }
 
 /// A page that shows a secret once.
 fn secret_page(title: &str, notice: &str, secret: &str, tenant: &str) -> Page {
     let body: Markup = html! {
         h1 { (title) }
-        section.card { p.notice { (notice) } (copyable(secret)) (link_button("Back", &["team", tenant])) }
+        section.card { p.notice { (notice) } (copyable(secret)) (link_button("Back", &["members", tenant])) }
     };
     Page::new(title, body)
 }
@@ -75,7 +75,7 @@ pub(super) async fn invite(visit: &Visit, tenant: &str) -> Result<Reply> {
         Field::line("Name", "name", "Such as ann or ann.lee"),
         Field::checkbox("Administrator: can manage members and all API keys", "admin"),
     ];
-    let form = Form::new("Invite a member", &["team", tenant], fields)
+    let form = Form::new("Invite a member", &["members", tenant], fields)
         .button("Create the invitation")
         .intro("To replace a lost token, invite the member again.");
     let apply = async {
@@ -97,7 +97,7 @@ pub(super) async fn rotate(visit: &Visit, tenant: &str, name: &str) -> Result<Re
         )
         .into());
     }
-    let form = Form::new(format!("Replace the token of {name}"), &["team", tenant], Vec::new())
+    let form = Form::new(format!("Replace the token of {name}"), &["members", tenant], Vec::new())
         .button("Replace the token")
         .intro("The old token and its browser sessions end at once. API keys keep working.");
     let apply = async {
@@ -118,19 +118,21 @@ pub(super) async fn role(visit: &Visit, tenant: &str, name: &str) -> Result<Repl
     let is_admin =
         members(visit, tenant).await?.iter().any(|member| member.name == name && member.is_admin);
     let field = Field::switch("Administrator", "admin", is_admin);
-    let form = Form::new(format!("Role of {name}"), &["team", tenant], vec![field]).button("Save");
+    let form =
+        Form::new(format!("Role of {name}"), &["members", tenant], vec![field]).button("Save");
     let apply = async {
         let (request, is_admin) = (visit.call.request.clone(), visit.field("admin") == "on");
         let request =
             v1::SetMemberRequest { request, tenant: tenant.into(), member: name.into(), is_admin };
-        visit.call.teams().set_member(request).await?;
+        visit.call.members().set_member(request).await?;
         form.done(&[])
     };
     form.run(visit, Box::pin(apply)).await
 }
 
 pub(super) async fn remove(visit: &Visit, tenant: &str, name: &str) -> Result<Reply> {
-    let form = Form::new(format!("Remove {name}"), &["team", tenant], Vec::new()).button("Remove");
+    let form =
+        Form::new(format!("Remove {name}"), &["members", tenant], Vec::new()).button("Remove");
     let apply = async {
         let request = v1::RemoveMemberRequest {
             request: visit.call.request.clone(),
@@ -138,7 +140,7 @@ pub(super) async fn remove(visit: &Visit, tenant: &str, name: &str) -> Result<Re
             member: name.into(),
         };
         review(visit, Kind::RemoveMember(request.clone()), Vec::new()).await?;
-        form.done(&visit.call.teams().remove_member(request).await?.get_ref().warnings)
+        form.done(&visit.call.members().remove_member(request).await?.get_ref().warnings)
     };
     form.run(visit, Box::pin(apply)).await
 }
@@ -146,14 +148,14 @@ pub(super) async fn remove(visit: &Visit, tenant: &str, name: &str) -> Result<Re
 pub(super) async fn privacy(visit: &Visit, tenant: &str) -> Result<Reply> {
     let is_off = super::buyers::fetch(visit, tenant).await?.stores_no_responses;
     let field = Field::switch("Store Responses", "store-responses", !is_off);
-    let form = Form::new("Privacy", &["team", tenant], vec![field]).button("Save").intro(
+    let form = Form::new("Privacy", &["members", tenant], vec![field]).button("Save").intro(
         "Without stored Responses, clients must send the whole conversation with each request.",
     );
     let apply = async {
         let (request, stores_responses) =
             (visit.call.request.clone(), visit.field("store-responses") == "on");
         let request = v1::SetPrivacyRequest { request, tenant: tenant.into(), stores_responses };
-        visit.call.teams().set_privacy(request).await?;
+        visit.call.members().set_privacy(request).await?;
         form.done(&[])
     };
     form.run(visit, Box::pin(apply)).await
