@@ -2,11 +2,12 @@
 # Counts the instructions of each workload of `rowen bench apply`, and fails if one exceeds its row in `budgets` by more
 # than 5%. Unlike times, the counts are the same on a busy machine.
 #
-#   ROWEN=target/release/rowen dev/benches/instructions/run.sh [--update | --limits]
+#   ROWEN=target/release/rowen dev/benches/instructions/run.sh [--update | --limits | --teams]
 #
 # ROWEN      a binary of `cargo build --release --config profile.release.package.rowen.strip=false`
 # --update   lowers each budget to its new count. It never raises one.
 # --limits   instead compares a planning cycle with and without limits on jobs, and fails if they add more than 10%.
+# --teams    instead compares submissions and a planning cycle in 5 and in 500 teams, and fails if they differ by over 20%.
 set -euo pipefail
 
 here=$(cd "$(dirname "$0")" && pwd)
@@ -34,6 +35,17 @@ if [[ ${1:-} == --limits ]]; then
 fi
 
 code=0
+if [[ ${1:-} == --teams ]]; then
+  for what in submit plan; do
+    measure "$what-few-teams"
+    few=$count
+    measure "$what-many-teams"
+    echo "$what: $few instructions with 5 teams, and $count with 500: $((count * 100 / few))%"
+    ((count <= few + few / 5)) || code=1
+  done
+  exit "$code"
+fi
+
 while read -r name budget; do
   measure "$name"
   echo "$name: $count instructions, $((count * 100 / budget))% of the budget"

@@ -63,6 +63,7 @@ mod singles;
 mod sites;
 mod steady;
 mod swaps;
+mod teams;
 mod told;
 mod validator;
 mod warm;

@@ -15,6 +15,7 @@ use rowen_state::{
 
 use crate::{
     rules::Checker,
+    teams,
     workload::{MINUTE_MS, Workload},
 };
 
@@ -55,6 +56,8 @@ pub(crate) struct Scope<'a> {
     cluster: &'a Cluster,
     queue: &'a QueueSpec,
     pub(crate) user: Option<&'a str>,
+    /// Whether it has only the jobs of one user or team.
+    pub(crate) is_private: bool,
 }
 
 fn line<'a>(cluster: &'a Cluster, name: &str) -> impl Iterator<Item = &'a QueueSpec> + use<'a> {
@@ -68,9 +71,15 @@ pub(crate) fn scopes<'a>(
     cluster: &'a Cluster,
     spec: &'a JobSpec,
 ) -> impl Iterator<Item = Scope<'a>> {
-    let limited = line(cluster, &spec.queue).filter(|queue| !queue.limits.is_empty());
-    limited.flat_map(move |queue| {
-        [Some(spec.user.as_str()), None].map(|user| Scope { cluster, queue, user })
+    let queues = line(cluster, &spec.queue).map(|queue| (queue, false));
+    let all = queues.chain(teams::line(cluster, spec).map(|team| (team, true)));
+    all.filter(|(queue, _)| !queue.limits.is_empty()).flat_map(move |(queue, is_team)| {
+        [Some(spec.user.as_str()), None].map(|user| Scope {
+            cluster,
+            queue,
+            user,
+            is_private: is_team || user.is_some(),
+        })
     })
 }
 
@@ -83,7 +92,9 @@ impl<'a> Scope<'a> {
 
     pub(crate) fn has(&self, job: &Job) -> bool {
         self.user.is_none_or(|user| job.spec.user == user)
-            && line(self.cluster, &job.spec.queue).any(|queue| queue.name == self.queue.name)
+            && line(self.cluster, &job.spec.queue)
+                .chain(teams::line(self.cluster, &job.spec))
+                .any(|queue| queue.name == self.queue.name)
     }
 
     fn jobs(&self) -> impl Iterator<Item = &'a Job> {
@@ -139,21 +150,21 @@ impl<'a> Scope<'a> {
     }
 }
 
-/// Whether the budgets of a waiting gang, and its user's limits on running jobs, let it be eligible.
+/// Whether the budgets of a waiting gang, and its user's and team's limits on running jobs, let it be eligible.
 pub(crate) fn is_eligible(cluster: &Cluster, job: &Job) -> bool {
     let rest_ms = job.spec.time_limit_ms.map_or(0, |ms| ms.saturating_sub(*job.ran_ms).max(1_000));
     let needs_us = u128::from(job.spec.gpus() * rest_ms) * 1_000;
     scopes(cluster, &job.spec).all(|scope| {
-        let has_slot = scope.user.is_none()
+        let has_slot = !scope.is_private
             || scope.limit(LimitKind::Running).is_none_or(|most| scope.running() < most);
         has_slot && (needs_us == 0 || scope.affords(needs_us))
     })
 }
 
-/// Whether one of two waiting jobs can claim a budget, or a user's running job, that the other one needs.
+/// Whether one of two waiting jobs can claim a budget, or a user's or a team's running job, that the other one needs.
 pub(crate) fn compete(cluster: &Cluster, job: &Job, other: &Job) -> bool {
     scopes(cluster, &job.spec).any(|scope| {
-        let has_slots = scope.user.is_some() && scope.limit(LimitKind::Running).is_some();
+        let has_slots = scope.is_private && scope.limit(LimitKind::Running).is_some();
         job.id != other.id
             && scope.has(other)
             && (has_slots || scope.limit(LimitKind::Budget).is_some())

@@ -15,6 +15,7 @@ mod roles;
 mod rules;
 mod sales;
 mod settings;
+mod teams;
 mod twins;
 mod workload;
 mod world;
@@ -68,6 +69,19 @@ fn random_workloads_with_limits_follow_the_rules() {
     let flags = settings::LIMIT_FLAGS.iter().map(|(flag, _)| *flag);
     let rules = [limits::RUNNING, limits::BUDGET, limits::REJECTED].into_iter();
     check_in(seeds_or(LIMIT_SAMPLE), rules.chain(flags), World::run_with_limits);
+}
+
+#[test]
+fn random_workloads_with_teams_follow_the_rules() {
+    let rules = [
+        limits::RUNNING,
+        limits::BUDGET,
+        limits::REJECTED,
+        teams::SHARE,
+        rules::BACKFILL,
+        rules::GPUS_IDLE,
+    ];
+    check_in(seeds_or(LIMIT_SAMPLE), rules.into_iter(), World::run_with_teams);
 }
 
 #[cfg(rowen_chaos)]

@@ -10,11 +10,12 @@ use rowen_state::{
         jobs::{Job, JobState},
         nodes::{Allocation, GpuSlot, Node, Owner},
         queues::{JobOrder, QueueSpec},
+        teams::Teams,
     },
 };
 
 use crate::{
-    limits,
+    limits, teams,
     workload::{GRACE_MS, HOURLY_BUYER},
     world::HOOK_MS,
 };
@@ -104,8 +105,13 @@ impl<'a> Model<'a> {
         std::iter::successors(named(name), |spec| named(spec.parent.as_ref()?)).collect()
     }
 
+    /// The queues and teams whose limits apply to a job.
+    pub(crate) fn holders(&self, job: &Job) -> Vec<&'a QueueSpec> {
+        self.line(&job.spec.queue).into_iter().chain(teams::line(self.cluster, &job.spec)).collect()
+    }
+
     pub(crate) fn is_under(&self, job: &Job, queue: &QueueSpec) -> bool {
-        self.line(&job.spec.queue).iter().any(|spec| spec.name == queue.name)
+        self.holders(job).iter().any(|spec| spec.name == queue.name)
     }
 
     /// The GPUs of a model that a queue and the queues below it use, counting only the runs that `counts` selects.
@@ -186,7 +192,9 @@ impl<'a> Model<'a> {
         let ties = |job: &&Job| {
             job.id != first.id
                 && job.spec.priority == first.spec.priority
-                && (job.spec.user != first.spec.user || queue.order == JobOrder::Shortest)
+                && (job.spec.user != first.spec.user
+                    || job.spec.team != first.spec.team
+                    || queue.order == JobOrder::Shortest)
         };
         (!jobs.iter().any(ties)).then_some(first)
     }
@@ -205,7 +213,7 @@ impl<'a> Model<'a> {
         job: &Job,
         counts: impl Fn(&Run<'_>) -> bool + Copy,
     ) -> Option<Vec<&'a str>> {
-        let line = self.line(&job.spec.queue);
+        let line = self.holders(job);
         let is_within =
             |limit: Option<u64>, used: u64| limit.is_none_or(|limit| used + gpus(job) <= limit);
         let has_room = line.iter().all(|queue| {
@@ -231,7 +239,7 @@ impl<'a> Model<'a> {
 
     /// Whether the queues' limits on running jobs allow one more, if only the runs that `counts` selects remain.
     pub(crate) fn has_slot(&self, job: &Job, counts: impl Fn(&Run<'_>) -> bool) -> bool {
-        limits::scopes(self.cluster, &job.spec).filter(|scope| scope.user.is_none()).all(|scope| {
+        limits::scopes(self.cluster, &job.spec).filter(|scope| !scope.is_private).all(|scope| {
             let running = self.runs.iter().filter(|run| counts(run) && scope.has(run.job));
             scope.limit(LimitKind::Running).is_none_or(|most| (running.count() as u64) < most)
         })
@@ -329,7 +337,7 @@ impl<'a> Model<'a> {
             let used = self.used(queue, "", |run| run.job.spec.user == job.spec.user);
             queue.user_limit_gpus.is_none_or(|limit| used + gpus(job) <= limit)
         };
-        self.has_slot(job, |_| true) && self.line(&job.spec.queue).iter().all(is_within)
+        self.has_slot(job, |_| true) && self.holders(job).iter().all(is_within)
     }
 
     /// The jobs that borrow the guarantee of `claimant`, for a GPU model or for all.
@@ -400,11 +408,12 @@ impl fmt::Display for Model<'_> {
                 spec.time_limit_ms.map(|ms| ms / 1_000),
             );
             format!(
-                "job {} in {} by {}/{} p{} {asks:?} limit {limit:?}",
-                job.id, spec.queue, spec.tenant, spec.user, spec.priority
+                "job {} in {} of {:?} by {}/{} p{} {asks:?} limit {limit:?}",
+                job.id, spec.queue, *spec.team, spec.tenant, spec.user, spec.priority
             )
         };
-        for queue in self.queues().filter(|queue| queue.name != "default") {
+        let teams = Teams::of(self.cluster).accounts().map(|team| &team.spec);
+        for queue in self.queues().chain(teams).filter(|queue| queue.name != "default") {
             let QueueSpec {
                 name,
                 parent,

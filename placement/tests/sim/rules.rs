@@ -87,9 +87,9 @@ pub(crate) struct Checker {
     pub(crate) report: Report,
     /// Since when a rule has entitled a job to start without interruption.
     entitled: BTreeMap<(&'static str, JobId), u64>,
-    /// The GPU-milliseconds that each queue has used.
-    usage: BTreeMap<String, u64>,
-    has_had_cpu_jobs: bool,
+    /// The GPU-milliseconds that each queue and team has used.
+    pub(crate) usage: BTreeMap<String, u64>,
+    pub(crate) has_had_cpu_jobs: bool,
 }
 
 impl Checker {
@@ -153,7 +153,7 @@ impl Checker {
         victims.sort_by_key(|run| run.gpus(""));
         let own = after.runs.iter().find(|run| run.job.id == id).unwrap();
         let stays = |run: &Run<'_>| run.is_running() || run.allocation.is_none();
-        let is_within = after.line(&job.spec.queue).iter().all(|queue| {
+        let is_within = after.holders(job).iter().all(|queue| {
             let of_user =
                 after.used(queue, "", |run| stays(run) && run.job.spec.user == job.spec.user);
             let mut quotas = queue
@@ -206,6 +206,7 @@ impl Checker {
         if let Some(first) = first.filter(|first| first.id != id).filter(needs_it) {
             self.check(STAYS_COVERED, !after.guarantees(first).is_empty(), describe);
         }
+        self.team_share(before, job, describe);
         if own.allocation.is_none() || !before.guarantees(job).is_empty() {
             return;
         }
@@ -285,7 +286,9 @@ impl Checker {
     pub(crate) fn at_rest(&mut self, model: &Model<'_>) {
         self.note_pressure(model.cluster);
         for run in &model.runs {
-            *self.usage.entry(run.job.spec.queue.clone()).or_default() += run.gpus("") * STEP_MS;
+            for name in run.job.spec.team.iter().chain([&run.job.spec.queue]) {
+                *self.usage.entry(name.clone()).or_default() += run.gpus("") * STEP_MS;
+            }
         }
         for lease in
             model.leases().filter(|lease| lease.kind == LeaseKind::Reserved && lease.phase.takes())
@@ -464,7 +467,7 @@ fn waits_only_for_spot(model: &Model<'_>, job: &Job) -> bool {
 
 /// Whether the page says when a job starts, given only the time limits and leases in its way.
 fn is_predictable(model: &Model<'_>, job: &Job) -> bool {
-    let line = model.line(&job.spec.queue);
+    let line = model.holders(job);
     let chooses_model = job.spec.resources.gpu_model.is_none()
         && line
             .iter()

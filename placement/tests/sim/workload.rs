@@ -32,11 +32,12 @@ pub(crate) struct Workload {
     /// How many nodes of four GPUs each model has.
     nodes: [u64; 2],
     pub(crate) queues: Vec<QueueSpec>,
+    pub(crate) teams: Vec<QueueSpec>,
     pub(crate) has_market: bool,
     pub(crate) has_calendar: bool,
     has_cpu_jobs: bool,
     /// The queues differ only in their weights, and all jobs are alike, so that fair share alone decides.
-    is_uniform: bool,
+    pub(crate) is_uniform: bool,
     /// The chance that a job has a time limit, in percent.
     limited: u64,
     /// The chance that a job arrives in one step, in percent.
@@ -49,6 +50,7 @@ impl Workload {
             rng: Xoshiro256PlusPlus::seed_from_u64(seed),
             nodes: [0; 2],
             queues: Vec::new(),
+            teams: Vec::new(),
             has_market: false,
             has_calendar: false,
             has_cpu_jobs: false,

@@ -22,7 +22,7 @@ use crate::{
     limits,
     model::Model,
     rules::Checker,
-    settings,
+    settings, teams,
     workload::{GRACE_MS, HOURLY_BUYER, MINUTE_MS, Workload},
 };
 
@@ -56,6 +56,17 @@ impl World {
     pub(crate) fn run_with_limits(seed: u64) -> Checker {
         let (mut workload, mut rng) = (Workload::new(seed), Workload::new(!seed));
         workload.queues.iter_mut().for_each(|queue| limits::draw(&mut rng, queue, false));
+        World::run_workload(seed, workload)
+    }
+
+    pub(crate) fn run_with_teams(seed: u64) -> Checker {
+        let (mut workload, mut rng) =
+            (Workload::new(seed), Workload::new(seed.rotate_left(24) ^ 7));
+        workload.teams = teams::draw(&mut rng, !workload.is_uniform);
+        for queue in workload.queues.iter_mut().filter(|_| seed % 3 == 1 && !workload.is_uniform) {
+            rng.tighten(queue);
+            limits::draw(&mut rng, queue, false);
+        }
         World::run_workload(seed, workload)
     }
 
@@ -106,6 +117,9 @@ impl World {
         for spec in self.workload.queues.clone() {
             self.apply(Command::SetQueue(spec));
         }
+        for spec in self.workload.teams.clone() {
+            self.apply(teams::set(spec));
+        }
         if !self.workload.has_market {
             return;
         }
@@ -154,7 +168,8 @@ impl World {
 
     fn users(&mut self) {
         if self.workload.chance(self.workload.load) {
-            let (spec, user) = self.workload.job();
+            let (mut spec, user) = self.workload.job();
+            teams::charge(&mut self.workload, &mut spec);
             let is_unpaid =
                 spec.tenant == HOURLY_BUYER && spec.queue == "q0" && spec.resources.gpus == 0;
             let stored =

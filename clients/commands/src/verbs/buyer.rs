@@ -97,7 +97,11 @@ pub(super) async fn run(session: &mut Session, verb: BuyerVerb) -> Outcome {
         BuyerVerb::Set { tenant, settings } => {
             let request = settings.message(&tenant, None);
             let (credit, approve) = (request.credit_micros, request.approved_micros);
-            let index = session.client.set_buyer(request).await?.index;
+            let rowen_api::v1::Traded { index, warnings, .. } =
+                session.client.set_buyer(request).await?;
+            warnings
+                .iter()
+                .for_each(|warning| rowen_terminal::note(&format!("warning: {warning}")));
             let limit = credit.map_or(String::new(), |micros| {
                 format!(" with a credit limit of {}", output::money(micros))
             });

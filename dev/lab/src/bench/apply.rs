@@ -7,6 +7,7 @@
 mod gateway;
 mod planner;
 mod replica;
+mod teams;
 
 use anyhow::{Result, ensure};
 use clap::ValueEnum;
@@ -62,6 +63,14 @@ enum Workload {
     UsersWithLimits,
     /// Plan 1,800 jobs in 64 queues, most of which are at their limits.
     FullQueues,
+    /// Apply one submission of each of 5,000 users in 5 teams.
+    SubmitFewTeams,
+    /// The same in 500 teams.
+    SubmitManyTeams,
+    /// Plan 20,000 waiting jobs of 5,000 users in 5 teams again.
+    PlanFewTeams,
+    /// The same in 500 teams.
+    PlanManyTeams,
     /// Read and rewrite 1,000 inference requests.
     Requests,
     /// Relay 100 streams of 50 tokens.
@@ -80,6 +89,10 @@ pub(super) async fn measure(args: &Args) -> Result<Report> {
         Workload::Users => || planner::users(false),
         Workload::UsersWithLimits => || planner::users(true),
         Workload::FullQueues => planner::full_queues,
+        Workload::SubmitFewTeams => || teams::submit(5),
+        Workload::SubmitManyTeams => || teams::submit(500),
+        Workload::PlanFewTeams => || teams::cycle(5),
+        Workload::PlanManyTeams => || teams::cycle(500),
         Workload::Requests => gateway::requests,
         Workload::Streams => gateway::streams,
     };

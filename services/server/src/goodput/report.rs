@@ -115,6 +115,8 @@ fn month_ms(text: &str, now_ms: u64) -> Result<Option<u64>, FieldError> {
 
 #[cfg(test)]
 mod tests {
+    use rowen_state::command::{Command, Entry};
+
     use super::*;
 
     const FEBRUARY_MS: u64 = 31 * 86_400_000;
@@ -134,6 +136,7 @@ mod tests {
             account: account.into(),
             user: "ann".into(),
             queue: "main".into(),
+            team: Default::default(),
             sums: Goodput { started_jobs, ..Goodput::default() },
         });
         let request = v1::GetReportRequest {
@@ -145,7 +148,17 @@ mod tests {
         let line = |row: &v1::UsageReportRow| {
             format!("{}{}{}={}", row.month, row.tenant, row.queue, row.started_jobs)
         };
-        let found = match report(&rows, &request, own, FEBRUARY_MS + 5) {
+        let mut view = Cluster::newest();
+        view.apply(
+            1,
+            &Entry {
+                at_ms: FEBRUARY_MS + 5,
+                principal: "test".into(),
+                request: None,
+                command: Command::Tick,
+            },
+        );
+        let found = match report(&rows, &request, own, &view) {
             Ok(report) => report.rows.iter().map(line).collect::<Vec<_>>().join(" "),
             Err(error) => error.to_string().split(':').next().unwrap().to_owned(),
         };

@@ -157,7 +157,7 @@ mod tests {
             assert_eq!(token.login_name(&secret), None);
             let read = |token| match Session::of(&view, &token, text.as_bytes()).unwrap()? {
                 Session::Certificate(identity, issued_s) => Some((identity.to_string(), issued_s)),
-                Session::Token(..) => panic!("not a certificate"),
+                _ => panic!("not a certificate"),
             };
             assert_eq!(read(token.clone()), Some((identity.to_owned(), 7)));
             assert_eq!(read(issue("operator/ann.lee_").2), None);

@@ -300,7 +300,8 @@ impl v1::market_service_server::MarketService for MarketApi {
             .unwrap_or_default();
         let limits = Some(convert::changed_token_limits(old, &request)).filter(|new| *new != old);
         let low_micros = request.low_credit_micros.map(|limit| limit.value).into();
-        let v1::SetBuyerRequest { request, approved_micros, address, .. } = request;
+        let v1::SetBuyerRequest { request, approved_micros, address, tenant, .. } = request;
+        let is_new = view.commerce().buyer_named(&tenant).is_none();
         let has_account = approved_micros.is_some() || address.is_some();
         let change = BuyerChange { spec, approved_micros, address, limits, low_micros };
         change.validate().map_err(invalid)?;
@@ -309,7 +310,22 @@ impl v1::market_service_server::MarketService for MarketApi {
             None if !has_account => Trade::SetBuyer(change.spec),
             _ => Trade::ChangeBuyer(change),
         };
-        self.trade(&principal, request, trade).await
+        let mut answer = self.trade(&principal, request, trade).await?;
+        if is_new
+            && self
+                .0
+                .log
+                .view()
+                .commerce()
+                .buyer_named(&tenant)
+                .is_some_and(|buyer| *buyer.keeps_queues)
+        {
+            answer.get_mut().warnings.push(format!(
+                "tenant {tenant} already submits jobs, so its submitters keep their queues, which are not billed; only the \
+                 buyer's members are confined to leases and GPU-hour jobs"
+            ));
+        }
+        Ok(answer)
     }
 
     async fn set_buyer_status(
