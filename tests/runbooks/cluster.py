@@ -69,8 +69,9 @@ class Cluster:
         can_stall: Sequence[str] = (),
         fake_clocks: bool = False,
         join_tokens: bool = True,
+        task_user: str = "tasks",
     ) -> None:
-        self.settings, self.join_tokens = settings, join_tokens
+        self.settings, self.join_tokens, self.task_user = settings, join_tokens, task_user
         self.machines = {name: Machine(name, name in can_stall) for name in [*REPLICAS, *NODES]}
         os.environ.update(ROWEN_ADDR=SERVERS, ROWEN_TLS="/run/shared/operator/operator")
         if fake_clocks:
@@ -124,7 +125,8 @@ class Cluster:
             if not self.join_tokens:
                 shell(f"rowen cert issue --ca ca --role agent --name {name} --out {self[name].files}/etc/tls")
             flags = f"ROWEN_AGENT_FLAGS=--addr {address(name)} --simulate-gpus 8 --no-cgroup"
-            self[name].append("agent.env", f"{credentials}\nROWEN_TASK_USER=tasks\n{flags}")
+            user = self.task_user and f"ROWEN_TASK_USER={self.task_user}"
+            self[name].append("agent.env", f"{credentials}\n{user}\n{flags}")
             self[name].service("start")
         wait("the nodes", lambda: [node["state"] for node in query("node", "list").get("nodes", [])] == ["up"] * 4)
         if self.join_tokens:

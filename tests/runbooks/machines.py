@@ -23,7 +23,7 @@ ROOT = HERE.parents[1]
 REPLICAS = ["c1", "c2", "c3"]
 NODES = ["n1", "n2", "n3", "n4"]
 # c4 is a spare machine for a replica.
-HOSTS = [*REPLICAS, "c4", *NODES, "gw1"]
+HOSTS = [*REPLICAS, "c4", *NODES, "gw1", "login1"]
 STORAGE = Path("/run/machines")
 # Several clusters share the machine, and most conditions start a process.
 wait = partial(testbed.wait, pause_s=1)
@@ -77,7 +77,7 @@ class Machine:
 
     def __init__(self, name: str, can_stall: bool = False) -> None:
         self.name, self.files = name, STORAGE / name
-        self.unit = {"c": "rowen", "n": "rowen-agent", "g": "rowen-gateway"}[name[0]]
+        self.unit = {"c": "rowen", "n": "rowen-agent", "g": "rowen-gateway", "l": "rowen-login"}[name[0]]
         disk = f"mount -t tmpfs -o size=512M none {self.files}/lib"
         if can_stall:
             image = self.files / "disk"

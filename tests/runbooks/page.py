@@ -12,6 +12,7 @@ PAGE = ROOT / "docs/guides/emergencies.md"
 SITES = PAGE.with_name("site-emergencies.md")
 SCHEDULER = PAGE.with_name("scheduler-emergencies.md")
 FENCE = re.compile(r"^ *```(\w*)\n(.*?)^ *```$", re.M | re.S)
+TEAMS = PAGE.with_name("users-and-teams.md")
 # Has the variants of runbooks for other kinds of deployments.
 VARIANTS = PAGE.with_name("deployment.md")
 
@@ -82,7 +83,7 @@ def runbook(*titles: str, page: Path = PAGE) -> Callable[[Callable[..., None]], 
 
 def coverage_errors() -> list[str]:
     titles = set(sections(PAGE.read_text()))
-    titles |= {title for page in (SITES, SCHEDULER) for title in list(sections(page.read_text()))[1:]}
+    titles |= {title for page in (SITES, SCHEDULER, TEAMS) for title in list(sections(page.read_text()))[1:]}
     titles |= {title for title, blocks in sections(VARIANTS.read_text()).items() if blocks}
     errors = [f"the section `{title}` has no scenario" for title in sorted(titles - COVERED)]
     return errors + [f"the page has no section `{title}`" for title in sorted(COVERED - titles)]

@@ -14,6 +14,7 @@ import node_scenarios  # noqa: F401
 import page
 import replica_scenarios  # noqa: F401
 import runner
+import team_scenarios  # noqa: F401
 import upkeep_scenarios  # noqa: F401
 
 if __name__ == "__main__":

@@ -1,10 +1,11 @@
 """The scenarios of limits.py, and the known differences between Slurm's limits and Rowen's.
 
-A scenario starts with `== NAME`. In its lines, `@` is its account and its QOS, `@_x` is a subaccount, and `p-@` is its
-partition. The users ann and bob belong to every account.
+A scenario starts with `== NAME`. In its lines, `@` is its account and its QOS, `@_x` and `@_x_y` are nested subaccounts,
+and `p-@` and `q-@` are its partitions. A user belongs to each account that a line names for that user, unless it is written as
+`!ACCOUNT`. The account `-` omits the option. Only ann is in the group cameras.
 
     set account|qos|partition NAME LIMIT...    Sets limits in Slurm. After the first job, it also repeats the import.
-    set user USER ACCOUNT LIMIT...
+    set user USER ACCOUNT [LIMIT...|default]
     USER[:ACCOUNT] COMMAND JOB OPTION... -> OUTCOME    Runs sbatch, scancel, or a subcommand of scontrol.
     job JOB -> OUTCOME                                 States the effect of the previous line on another job.
 
@@ -16,9 +17,9 @@ A job must keep its state until another line changes it. A known difference is w
 DIFFERENCES = {
     "deny-on-limit": "Rowen always rejects a job over a size limit, as with the QOS flag DenyOnLimit.",
     "no-time-limit": "Rowen rejects a job with GPUs and without a time limit under a budget.",
-    "one-queue": "An account's Grp limits apply only to jobs in the account's queue.",
-    "each-queue": "A user's limits apply in each queue separately.",
-    "user-per-tenant": "A user with two accounts is two users in Rowen, but one user for the limits of a QOS.",
+    "both-apply": "The limits of a team and a queue both apply. In Slurm, a partition's QOS replaces an account's limit.",
+    "teams-below": "A user's limits in a team also count that user's jobs in the teams below it.",
+    "label": "Rowen accepts an account that does not exist as a label, and charges the user's default team.",
     "largest-size": "Rowen rejects a range of nodes whose maximum is over the limit. Slurm starts the job on fewer.",
     "extension": "Rowen rejects an extension that exceeds the budget. Slurm does not check an operator's extension.",
     "heterogeneous": "A heterogeneous job counts as one job in Rowen, and as one for each component in Slurm.",
@@ -146,8 +147,8 @@ set account @ MaxJobs=1
 ann:@_x sbatch a -G1 -> running
 ann:@_x sbatch b -G1 -> AssocMaxJobsLimit/user-max-running
 ann:@_y sbatch c -G1 -> running
-ann sbatch d -G1 -> running
-ann sbatch e -G1 -> AssocMaxJobsLimit/user-max-running
+bob sbatch d -G1 -> running
+bob sbatch e -G1 -> AssocMaxJobsLimit/user-max-running
 
 == max-jobs-looser-child
 set account @ MaxJobs=1
@@ -171,7 +172,7 @@ job a -> 2 running, 1 AssocMaxJobsLimit/user-max-running
 set account @ MaxJobs=1
 ann sbatch a -G1 -p gpu -> running
 ann sbatch b -G1 -p gpu -> AssocMaxJobsLimit/user-max-running
-ann sbatch c -G1 -p other -> AssocMaxJobsLimit | running | each-queue
+ann sbatch c -G1 -p other -> AssocMaxJobsLimit/user-max-running
 
 == max-submit
 set account @ MaxSubmitJobs=2
@@ -236,7 +237,7 @@ bob sbatch c -G1 --array=1-2 -> 2 running
 == grp-jobs-in-partition
 set account @ GrpJobs=1
 ann sbatch a -G1 -p gpu -> running
-bob sbatch b -G1 -p gpu -> AssocGrpJobsLimit | running | one-queue
+bob sbatch b -G1 -p gpu -> AssocGrpJobsLimit/max-running
 
 == grp-submit
 set account @ GrpSubmitJobs=3
@@ -432,14 +433,14 @@ job b -> running
 set partition p-@ QOS=@
 set qos @ MaxJobsPerUser=2
 set account @ MaxJobs=1
-ann sbatch a -G1 -p p-@ --array=1-3 -> 2 running, 1 QOSMaxJobsPerUserLimit/user-max-running
+ann sbatch a -G1 -p p-@ --array=1-2 -> 2 running | 1 running, 1 AssocMaxJobsLimit | both-apply
 bob sbatch b -G1 -p p-@ -> running
 
 == qos-two-accounts
 set partition p-@ QOS=@
 set qos @ MaxJobsPerUser=1
 ann:@_x sbatch a -G1 -p p-@ -> running
-ann:@_y sbatch b -G1 -p p-@ -> QOSMaxJobsPerUserLimit | running | user-per-tenant
+ann:@_y sbatch b -G1 -p p-@ -> QOSMaxJobsPerUserLimit/user-max-running
 
 == qos-grp-jobs
 set partition p-@ QOS=@
@@ -485,4 +486,207 @@ set partition p-@ MaxNodes=1
 ann sbatch a -N2 -p p-@ -> rejected
 ann sbatch b -N1 -p p-@ -> running
 ann sbatch c -N1-2 --gpus-per-node=1 -p p-@ -> rejected
+
+== two-grp-jobs
+set account @ GrpJobs=2
+ann sbatch a -G1 -p p-@ -> running
+bob sbatch b -G1 -p q-@ -> running
+ann sbatch c -G1 -p q-@ -> AssocGrpJobsLimit/max-running
+ann scancel a -> gone
+job c -> running
+
+== two-grp-gpus
+set account @ GrpTRES=gres/gpu=3
+ann sbatch a -G2 -p p-@ -> running
+bob sbatch b -G2 -p q-@ -> AssocGrpGRES/limit
+ann scancel a -> gone
+job b -> running
+
+== two-grp-submit
+set account @ GrpSubmitJobs=2
+ann sbatch a -G1 -p p-@ --hold -> JobHeldUser
+bob sbatch b -G1 -p q-@ -> running
+bob sbatch c -G1 -p p-@ -> rejected
+bob sbatch d -G1 -> rejected
+
+== two-budget
+set account @ GrpTRESMins=gres/gpu=60
+ann sbatch a -G1 -t40 -p p-@ -> running
+bob sbatch b -G1 -t40 -p q-@ -> AssocGrpGRESMinutes/budget
+bob sbatch c -G1 -t10 -p q-@ -> running
+
+== two-max-submit
+set account @ MaxSubmitJobs=1
+ann sbatch a -G1 -p p-@ -> running
+ann sbatch b -G1 -p q-@ -> rejected
+bob sbatch c -G1 -p q-@ -> running
+
+== two-locked
+set account @_x GrpSubmitJobs=0
+ann:@_x_z sbatch a -G1 -p p-@ -> rejected
+ann:@_x_z sbatch b -G1 -p q-@ -> rejected
+ann:@_y sbatch c -G1 -p q-@ -> running
+
+== two-qos-jobs-and-gpus
+set partition p-@ QOS=@
+set qos @ GrpJobs=1
+set account @ GrpTRES=gres/gpu=3
+ann sbatch a -G1 -p p-@ -> running
+bob sbatch b -G1 -p p-@ -> QOSGrpJobsLimit/max-running
+bob sbatch c -G2 -p q-@ -> running
+ann sbatch d -G1 -p q-@ -> AssocGrpGRES/limit
+
+== two-qos-and-budget
+set partition p-@ QOS=@
+set qos @ MaxJobsPerUser=1
+set account @ GrpTRESMins=gres/gpu=60
+ann sbatch a -G1 -t20 -p p-@ -> running
+ann sbatch b -G1 -t10 -p p-@ -> QOSMaxJobsPerUserLimit/user-max-running
+bob sbatch c -G1 -t50 -p p-@ -> AssocGrpGRESMinutes/budget
+ann sbatch d -G1 -t20 -p q-@ -> running
+
+== two-qos-stricter
+set partition p-@ QOS=@
+set qos @ MaxJobsPerUser=1
+set account @ MaxJobs=2
+ann sbatch a -G1 -p p-@ --array=1-2 -> 1 running, 1 QOSMaxJobsPerUserLimit/user-max-running
+ann sbatch b -G1 -p q-@ -> running
+
+== two-qos-looser-group
+set partition p-@ QOS=@
+set qos @ GrpJobs=2
+set account @ GrpJobs=1
+ann sbatch a -G1 -p p-@ -> running
+bob sbatch b -G1 -p p-@ -> running | AssocGrpJobsLimit | both-apply
+
+== two-over-partition-qos
+set partition p-@ QOS=@
+set qos @ MaxJobsPerUser=1
+set qos @-high MaxJobsPerUser=2 Flags=OverPartQOS
+set account @_x QOS=@-high DefaultQOS=@-high
+ann:@_x sbatch a -G1 -p p-@ --array=1-3 -> 2 running, 1 QOSMaxJobsPerUserLimit/user-max-running
+bob:@_y sbatch b -G1 -p p-@ --array=1-2 -> 1 running, 1 QOSMaxJobsPerUserLimit/user-max-running
+
+== two-default-time
+set partition p-@ DefaultTime=40
+set partition q-@ DefaultTime=10
+set account @ GrpTRESMins=gres/gpu=60
+ann sbatch a -G1 -p p-@ -> running
+ann sbatch b -G1 -p p-@ -> AssocGrpGRESMinutes/budget
+bob sbatch c -G1 -p q-@ -> running
+
+== two-moved
+set account @ GrpJobs=1
+ann sbatch a -G1 -p p-@ -> running
+bob sbatch b -G1 -p p-@ -> AssocGrpJobsLimit/max-running
+bob update b Partition=q-@ -> AssocGrpJobsLimit/max-running
+
+== nested-grp-gpus
+set account @ GrpTRES=gres/gpu=3
+set account @_x GrpTRES=gres/gpu=2
+ann:@_x_z sbatch a -G2 -p p-@ -> running
+ann:@_x_w sbatch b -G1 -p q-@ -> AssocGrpGRES/limit
+ann:@_x_w scancel b -> gone
+bob:@_y sbatch c -G1 -p q-@ --array=1-2 -> 1 running, 1 AssocGrpGRES/limit
+
+== nested-budget
+set account @ GrpTRESMins=gres/gpu=100
+set account @_x_z GrpTRESMins=gres/gpu=30
+ann:@_x_z sbatch a -G1 -t40 -p p-@ -> AssocGrpGRESMinutes/budget
+ann:@_x_w sbatch b -G1 -t60 -p p-@ -> running
+bob:@_y sbatch c -G1 -t60 -p q-@ -> AssocGrpGRESMinutes/budget
+
+== nested-grp-submit
+set account @_x GrpSubmitJobs=2
+ann:@_x_z sbatch a -G1 -p p-@ -> running
+bob:@_x sbatch b -G1 -p q-@ -> running
+bob:@_x_w sbatch c -G1 -p q-@ -> rejected
+bob:@_y sbatch d -G1 -p q-@ -> running
+
+== nested-max-jobs
+set account @ MaxJobs=1
+set account @_x MaxJobs=2
+ann:@_x_z sbatch a -G1 -p p-@ --array=1-3 -> 2 running, 1 AssocMaxJobsLimit/user-max-running
+ann:@_y sbatch b -G1 -p q-@ --array=1-2 -> 1 running, 1 AssocMaxJobsLimit/user-max-running
+
+== nested-parent-and-child
+set account @ MaxJobs=1
+ann:@_x sbatch a -G1 -p p-@ -> running
+ann sbatch b -G1 -p q-@ -> running | AssocMaxJobsLimit | teams-below
+
+== nested-default-qos
+set qos @ MaxTRESPerUser=gres/gpu=1
+set account @ QOS=@ DefaultQOS=@
+set user bob @_x QOS=normal,@
+bob:@_x sbatch a -G1 -p p-@ -> running
+bob:@_x sbatch b -G1 -p q-@ -> QOSMaxGRESPerUser/user-limit
+
+== nested-raised
+set account @ GrpJobs=1
+ann:@_x sbatch a -G1 -p p-@ -> running
+bob:@_y_z sbatch b -G1 -p q-@ -> AssocGrpJobsLimit/max-running
+set account @ GrpJobs=2
+job b -> running
+
+== both-separate-budgets
+set account @_x GrpTRESMins=gres/gpu=60
+set account @_y GrpTRESMins=gres/gpu=60
+ann:@_x sbatch a -G1 -t40 -p p-@ -> running
+ann:@_x sbatch b -G1 -t40 -p q-@ -> AssocGrpGRESMinutes/budget
+ann:@_y sbatch c -G1 -t40 -p q-@ -> running
+
+== both-own-limits
+set user ann @_x MaxJobs=1
+set user ann @_y GrpTRES=gres/gpu=2
+ann:@_x sbatch a -G1 -p p-@ --array=1-2 -> 1 running, 1 AssocMaxJobsLimit/user-max-running
+ann:@_y sbatch b -G1 -p p-@ --array=1-3 -> 2 running, 1 AssocGrpGRES/user-limit
+
+== both-default-account
+set user eve @_x
+set user eve @_y default
+set account @_y GrpJobs=1
+eve:- sbatch a -G1 -p p-@ -> running
+eve:- sbatch b -G1 -p q-@ -> AssocGrpJobsLimit/max-running
+eve:@_x sbatch c -G1 -p q-@ -> running
+
+== both-queue-submit
+set partition p-@ QOS=@
+set qos @ MaxSubmitJobsPerUser=1
+ann:@_x sbatch a -G1 -p p-@ -> running
+ann:@_y sbatch b -G1 -p p-@ -> rejected
+ann:@_y sbatch c -G1 -p q-@ -> running
+
+== member-other-account
+bob:@_x sbatch a -G1 -p p-@ -> running
+ann:!@_x sbatch b -G1 -p p-@ -> rejected
+ann:!@_x sbatch c -G1 -p q-@ -> rejected
+
+== member-parent-or-child
+ann:@_x sbatch a -G1 -p p-@ -> running
+ann:!@ sbatch b -G1 -p p-@ -> rejected
+ann:!@_x_z sbatch c -G1 -p q-@ -> rejected
+
+== member-unknown-account
+set user ann @
+ann:!nothing sbatch a --hold -p p-@ -> rejected | JobHeldUser | label
+
+== member-allow-accounts
+set partition p-@ AllowAccounts=@_x
+ann:@_x sbatch a -G1 -p p-@ -> running
+ann:@_y sbatch b -G1 -p p-@ -> rejected
+ann:@_y sbatch c -G1 -p q-@ -> running
+
+== member-deny-accounts
+set partition p-@ DenyAccounts=@_x
+ann:@_x sbatch a -G1 -p p-@ -> rejected
+ann:@_y sbatch b -G1 -p p-@ -> running
+ann:@_x sbatch c -G1 -p q-@ -> running
+
+== member-allow-groups
+set partition p-@ AllowGroups=cameras
+set partition q-@ AllowGroups=cameras AllowAccounts=@_x
+ann:@_y sbatch a -G1 -p p-@ -> running
+bob:@_x sbatch b -G1 -p p-@ -> rejected
+ann:@_y sbatch c -G1 -p q-@ -> rejected
+ann:@_x sbatch d -G1 -p q-@ -> running
 """

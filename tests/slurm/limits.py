@@ -20,6 +20,7 @@ from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
 from fnmatch import fnmatch
+from itertools import groupby
 from pathlib import Path
 
 from clusters import Cluster
@@ -29,7 +30,7 @@ from running import machines
 from dev.testbed import Failure, check, require_namespaces
 
 DOCS = Path(__file__).resolve().parents[2] / "docs"
-USERS = {"ann": 61001, "bob": 61002}
+USERS = {"ann": 61001, "bob": 61002, "eve": 61003}
 # A scenario uses at most 4 GPUs at a time, so two nodes always have free GPUs.
 GPUS_PER_NODE, SCENARIOS_AT_ONCE = 16, 8
 # Slurm delays a requeued job by 15 seconds.
@@ -40,7 +41,8 @@ SETTINGS = "AccountingStorageEnforce=limits,safe,qos\nPriorityDecayHalfLife=0\nP
 QOS_LIMITS = "GrpJobs GrpSubmitJobs GrpTRES GrpTRESMins MaxJobsPU MaxSubmitJobsPU MaxTRESPerJob MaxTRESPerUser".split()
 # Any other error does not count as a rejection.
 LIMIT_ERROR = (
-    r"violates accounting/QOS policy|Node count specification invalid|queue \S+ (allows|has a GPU-hour budget)"
+    r"violates accounting/QOS policy|Node count specification invalid|(queue|team) \S+ (allows|has a GPU-hour budget)"
+    r"|Invalid account|not permitted to use this partition|not a member|queue \S+ (accepts|rejects|does not)"
 )
 
 
@@ -62,7 +64,17 @@ class Scenario:
 
     @property
     def subaccounts(self) -> list[str]:
-        return sorted(set(re.findall(rf"{self.name}_[a-z]+", self.text)))
+        """Each has the account without its last part as its parent, and follows that parent."""
+        names = [name.split("_") for name in re.findall(rf"{self.name}(?:_[a-z]+)+", self.text)]
+        return sorted({"_".join(name[:end]) for name in names for end in range(2, len(name) + 1)})
+
+    @property
+    def members(self) -> set[tuple[str, str]]:
+        """The users and accounts of the associations: those of each `set user`, and of each command without `!`."""
+        words = [step.words for step in self.setup + self.steps]
+        actors = [line[0].partition(":") for line in words if "!" not in line[0]]
+        found = {(user, account or self.name) for user, _, account in actors if user in USERS and account != "-"}
+        return found | {(line[2], line[3]) for line in words if line[:2] == ["set", "user"]}
 
 
 @dataclass
@@ -78,23 +90,28 @@ class Site:
 
     def create(self, scenarios: list[Scenario]) -> None:
         """Creates all accounts, QOS and partitions, and sets their first limits. Each sacctmgr call is slow."""
-        if qos := [scenario.name for scenario in scenarios if "set qos" in scenario.text]:
+        if qos := sorted({name for scenario in scenarios for name in re.findall(r"set qos (\S+)", scenario.text)}):
             self.sacctmgr("add", "qos", ",".join(qos))
         self.sacctmgr("add", "account", ",".join(scenario.name for scenario in scenarios))
         for scenario in scenarios:
-            if scenario.subaccounts:
-                self.sacctmgr("add", "account", ",".join(scenario.subaccounts), f"parent={scenario.name}")
-            if f"p-{scenario.name}" in scenario.text:
-                own = [word for step in scenario.setup if step.words[1] == "partition" for word in step.words[3:]]
+            for parent, below in groupby(sorted(scenario.subaccounts, key=parent_of), parent_of):
+                self.sacctmgr("add", "account", ",".join(below), f"parent={parent}")
+            for name in sorted(set(re.findall(rf"\b[pq]-{scenario.name}", scenario.text))):
+                own = [word for step in scenario.setup if step.words[1:3] == ["partition", name] for word in step.words[3:]]
                 with (self.slurm.directory / "slurm.conf").open("a") as conf:
-                    print(f"PartitionName=p-{scenario.name} Nodes=n[1-4]", *own, file=conf)
-        accounts = [account for scenario in scenarios for account in (scenario.name, *scenario.subaccounts)]
-        self.sacctmgr("add", "user", ",".join(USERS), f"account={','.join(accounts)}")
+                    print(f"PartitionName={name} Nodes=n[1-4]", *own, file=conf)
+        for user in USERS:
+            if accounts := sorted(account for one in scenarios for name, account in one.members if name == user):
+                self.sacctmgr("add", "user", user, f"account={','.join(accounts)}")
         for step in (step for scenario in scenarios for step in scenario.setup):
             self.set_limits(step)
 
     def set_limits(self, step: Step) -> None:
         match step.words[1:]:
+            case ["user", _, _]:
+                pass
+            case ["user", user, account, "default"]:
+                self.sacctmgr("modify", "user", "where", f"name={user}", "set", f"DefaultAccount={account}")
             case ["user", user, account, *limits]:
                 self.sacctmgr("modify", "user", "where", f"name={user}", f"account={account}", "set", *limits)
             case ["account" | "qos" as kind, name, *limits]:
@@ -128,22 +145,18 @@ class Side:
         self.cluster = cluster
         self.scenario = scenario
         self.is_rowen = cluster.directory.name == "rowen"
-        self.tokens: dict[str, str] = {}
         self.owners: dict[str, str] = {}
         self.expected: dict[str, Counter[str]] = {}
         self.transcript: list[str] = []
 
     def run(self, actor: str, *words: str) -> subprocess.CompletedProcess[str]:
         """Runs a command as `root` or as USER:ACCOUNT."""
-        user, _, account = actor.partition(":")
+        user = actor.partition(":")[0]
         if user == "root":
             return self.cluster.run(*words)
-        if not self.is_rowen:
-            return self.cluster.run("setpriv", f"--reuid={user}", "--regid=65534", "--clear-groups", *words)
-        if actor not in self.tokens:
-            flags = ["--role=submitter", f"--tenant={account}", f"--user={user}"]
-            self.tokens[actor] = self.cluster.output("rowen", "token", "create", f"{user}-{account}", *flags).strip()
-        return replace(self.cluster, env=self.cluster.env | {"ROWEN_TOKEN": self.tokens[actor]}).run(*words)
+        # Rowen's users have no credentials, and find the login node's socket.
+        cluster = replace(self.cluster, env={key: value for key, value in self.cluster.env.items() if "ROWEN" not in key})
+        return cluster.run("setpriv", f"--reuid={user}", "--regid=65534", "--init-groups", *words)
 
     def squeue(self, actor: str, jobs: list[str], columns: str) -> list[str]:
         names = ",".join(f"{self.scenario.name}.{job}" for job in jobs)
@@ -174,9 +187,9 @@ class Side:
     def command(self, actor: str, command: str, job: str, options: list[str]) -> list[str]:
         if command == "sbatch":
             self.owners[job] = actor
-            account = actor.partition(":")[2]
-            # An account's Grp limits apply only in its queue. Later options override these.
-            defaults = [f"--account={account}", f"--partition={account if self.is_rowen else 'gpu'}"]
+            account = actor.partition(":")[2].lstrip("!")
+            # Later options override these.
+            defaults = ["--partition=gpu", *([] if account == "-" else [f"--account={account}"])]
             defaults += [f"--job-name={self.scenario.name}.{job}", "--output=/dev/null", "--chdir=/"]
             return ["sbatch", *defaults, "--wrap=exec sleep 900", *options]
         job, separator, task = job.partition("_")
@@ -208,6 +221,10 @@ class Side:
     def cancel_all(self) -> None:
         for job, owner in self.owners.items():
             self.run(owner, "scancel", f"--name={self.scenario.name}.{job}")
+
+
+def parent_of(account: str) -> str:
+    return account.rpartition("_")[0]
 
 
 def read_scenarios() -> list[Scenario]:
@@ -284,10 +301,12 @@ def play(site: Site, scenario: Scenario) -> list[str]:
 
 
 def add_users(directory: Path) -> None:
-    """Adds the users to a copy of /etc/passwd, which only this mount namespace uses."""
+    """Adds the users to copies of /etc/passwd and /etc/group, which only this mount namespace uses."""
     lines = "".join(f"{name}:x:{uid}:65534::/:/bin/sh\n" for name, uid in USERS.items())
     (directory / "passwd").write_text(lines + Path("/etc/passwd").read_text())
-    subprocess.run(["mount", "--bind", directory / "passwd", "/etc/passwd"], check=True)
+    (directory / "group").write_text("cameras:x:61100:ann\n" + Path("/etc/group").read_text())
+    for name in ("passwd", "group"):
+        subprocess.run(["mount", "--bind", directory / name, f"/etc/{name}"], check=True)
 
 
 def start(directory: Path, scenarios: list[Scenario]) -> Site:
