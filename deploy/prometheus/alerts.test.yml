@@ -163,6 +163,7 @@ tests:
       - {series: 'rowen_problems{instance="a",kind="partition_wrong"}', values: 1x190}
       - {series: 'rowen_problems{instance="a",kind="ports_unknown"}', values: 1x190}
       - {series: 'rowen_problems{instance="a",kind="power_misdeclared"}', values: 1x190}
+      - {series: 'rowen_problems{instance="a",kind="guarantees_exceed_cluster"}', values: 1x190}
       - {series: 'rowen_problems{instance="a",kind="power_limit_exceeded"}', values: 1x190}
       - {series: 'rowen_problems{instance="a",kind="site_unreachable"}', values: 1x190}
       - {series: 'rowen_problems{instance="a",kind="site_down"}', values: 1x190}
@@ -240,6 +241,7 @@ tests:
           - {labels: '{alertname="RowenPortsUnknown"}', value: 1}
           - {labels: '{alertname="RowenPortsUnmatched"}', value: 1}
           - {labels: '{alertname="RowenPowerMisdeclared"}', value: 1}
+          - {labels: '{alertname="RowenGuaranteesExceedCluster"}', value: 1}
           - {labels: '{alertname="RowenPowerLimitExceeded"}', value: 1}
           - {labels: '{alertname="RowenSiteUnreachable"}', value: 1}
           - {labels: '{alertname="RowenRedundancyLost"}', value: 1}

@@ -80,7 +80,7 @@ def pages(cluster: Cluster) -> dict[str, str]:
     """Returns a name and a path below /console/ for every page that the cluster's operator can open."""
     names = ("fleet", "health", "jobs", "submit", "queues", "timeline", "models", "market", "sign-in")
     added = "idle reservations prices earnings tokens playground batches requests prices/gpu prices/model".split()
-    added += ["health/rules", "usage", "activity"]
+    added += ["health/rules", "usage", "activity", "teams"]
     forms = [f"new-{kind}" for kind in ("queue", "reservation", "check", "buyer", "token", "join-token", "key")]
     paths = {name.replace("/", "-"): name for name in (*names, *added)}
     paths |= {"overview": "", "quote": "quote?gpus=8", "jobs-no-match": "jobs?q=missing", "not-found": "jobs/999"}
@@ -104,8 +104,11 @@ def pages(cluster: Cluster) -> dict[str, str]:
         "job-copy": f"jobs/{ids['tokenize']}/copy",
         "job-terminal": f"jobs/{ids['notebook']}/terminal",
         "idle": "idle?for=1s",
-        "team": "team/acme",
-        "team-invite": "team/acme/invite",
+        "members": "members/acme",
+        "members-invite": "members/acme/invite",
+        "team": "teams/speech",
+        "team-edit": "teams/speech/edit",
+        "team-members": "teams/speech/members",
         "queue-edit": "queues/product/edit",
         "queue-remove": "queues/product/remove",
         "check-edit": "checks/ecc/edit",
@@ -178,6 +181,7 @@ def _add_faults(cluster: Cluster) -> None:
 def _add_jobs(cluster: Cluster) -> None:
     cluster.run("queue", "set", "research", "--guarantee", "48", "--weight", "3")
     cluster.run("queue", "set", "product", "--guarantee", "32", "--limit", "64", "--weight", "2")
+    cluster.run("team", "set", "speech", "--members", "ann,bob,@audio", "--leads", "ann", "--budget", "5000/month")
     cluster.run("queue", "set", "students", "--limit", "8", "--parent", "research", "--idle-stop", "2h")
     failure = "echo 'reading shard 17'; echo 'OSError: no space left on device' >&2; exit 1"
     submit(cluster, "tokenize", "--queue product", failure, "failed")

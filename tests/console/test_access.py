@@ -162,7 +162,7 @@ def test_a_buyer_buys_a_lease_and_sees_only_their_own_data(new_tab, replicated):
         assert rival.open(path) == 200
         assert not re.search("acme|private-job", rival.page.content()), path
     sections = rival.page.get_by_role("navigation", name="Sections").get_by_role("link")
-    expect(sections).to_have_text(["Jobs", "Timeline", "Usage", "Models", "Market", "Team"])
+    expect(sections).to_have_text(["Jobs", "Timeline", "Usage", "Models", "Market", "Members"])
     assert rival.audit() == []
     rival.expect_status(403)
     rival.expect_status(404)

@@ -205,7 +205,7 @@ def test_an_administrator_adds_a_teammate_replaces_a_token_and_removes_the_teamm
     ann.shows("#invitation", "from Big <GPU> Co, on the account of crew, as ann (administrator)")
     ann.send("Continue")
     first = ann.copyable()
-    ann.follow("Your team")
+    ann.follow("Your members")
     ann.follow("Invite a member")
     ann.send("Create the invitation", {"Name": "bob"})
     link = ann.copyable()
@@ -218,14 +218,14 @@ def test_an_administrator_adds_a_teammate_replaces_a_token_and_removes_the_teamm
     ann.follow("Back")
     assert ann.audit() == []
     shop.client(token=token).api.create_key({"name": "bobs"})
-    ann.open("team/crew/bob/remove")
+    ann.open("members/crew/bob/remove")
     ann.send("Remove")
     ann.shows("#preview", re.compile("member bob.*revoke key bobs"))
     ann.send("Confirm")
 
     # The server soon closes the connections that carried the old token. If the next page reuses one, it reloads.
     ann.expected_errors.add("ERR_INCOMPLETE_CHUNKED_ENCODING")
-    ann.open("team/crew/ann/rotate")
+    ann.open("members/crew/ann/rotate")
     ann.send("Replace the token")
     assert shop.client(token=ann.copyable()).whoami()["user"] == "ann"
     ann.follow("Back")

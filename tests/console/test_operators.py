@@ -188,3 +188,20 @@ def test_the_overview_shows_a_power_limit(tab, dev):
     assert tab.audit() == []
     dev.run("power", "set", domain, "none", "--ramp", "0s")
     expect(tab.page.locator("#power")).to_be_empty()
+
+
+def test_a_team_is_created_changed_and_removed(tab, dev):
+    tab.open("teams")
+    tab.follow("New team")
+    tab.send("Save", {"Name": "nlp", "Members": "ann, @speech", "Leads": "bob", "GPU-hours in total": "500/month"})
+    tab.follow("nlp")
+    tab.shows("#limits", "500.00 of 500.00 this month")
+    tab.follow("Add or remove members")
+    tab.send("Save", {"Add": "carol, dan", "Remove": "ann"})
+    assert dev.json("team", "show", "nlp")["members"] == ["@speech", "bob", "carol", "dan"]
+    assert tab.audit() == []
+    tab.follow("Remove…")
+    tab.send("Remove")
+    tab.send("Confirm")
+    expect(tab.page.locator("#teams")).not_to_contain_text("nlp")
+    dev.run("team", "remove", "default", "--yes")

@@ -16,20 +16,21 @@ ROLES = ("viewer", "submitter", "auditor", "billing", "buyer", "operator", "admi
 # path without a mark is a form, which is both. A buyer's `admin` may also do everything that `buyer` may.
 POLICY = {
     "viewer submitter auditor billing buyer": "< <timeline <models <usage <usage/file",
-    "viewer submitter auditor billing": "<runbooks/* <queues <reservations",
+    "viewer submitter auditor billing": "<runbooks/* <queues <reservations <teams <teams/*",
+    "submitter": "teams/*/members >teams/*/use",
     "viewer submitter auditor": "<fleet <health <nodes <nodes/* <nodes/*/drain <fillers/*",
     "viewer submitter auditor buyer": "<jobs <jobs/* <jobs/*/log <jobs/*/search <idle",
     "submitter buyer": "submit >jobs >jobs/*/again jobs/*/terminal jobs/*/edit jobs/*/copy",
-    "auditor billing buyer": "<market <prices <leases/* <invoice <invoice/file <buyers/* <model <keys/* <batches <team <team/*",
-    "admin": "team/*/invite team/*/*/role team/*/*/remove team/*/*/rotate",
+    "auditor billing buyer": "<market <prices <leases/* <invoice <invoice/file <buyers/* <model <keys/* <batches <members <members/*",
+    "admin": "members/*/invite members/*/*/role members/*/*/remove members/*/*/rotate",
     "auditor billing": "<earnings",
     "auditor": "<activity",
     "buyer": """<quote >leases leases/*/end leases/*/extend leases/*/keys new-key >keys keys/*/edit keys/*/revoke
-        playground >playground/key >batches >batches/file >batches/*/cancel team/*/privacy requests""",
+        playground >playground/key >batches >batches/file >batches/*/cancel members/*/privacy requests""",
     "": """new-queue queues/*/edit queues/*/remove new-reservation reservations/*/cancel new-check checks/*/edit
         checks/*/remove health/rules health/reset prices/gpu prices/model new-buyer buyers/*/edit buyers/*/adjust
         >buyers/*/invite <tokens new-token tokens/*/revoke fillers/*/scale >nodes/*/* >keys/*/confirm market/open
-        new-join-token""",
+        new-join-token new-team teams/*/edit teams/*/remove""",
 }
 RULES = [(rule, roles.split()) for roles, rules in POLICY.items() for rule in rules.split()]
 
@@ -67,7 +68,7 @@ def test_the_policy_lists_every_route():
 @pytest.mark.parametrize("role", [*ROLES, None])
 def test_the_role_matrix(ask, role):
     for rule, allowed in RULES:
-        path = rule.lstrip("<>").replace("team/*", "team/acme").replace("*/*", "*/cordon").replace("*", "999")
+        path = rule.lstrip("<>").replace("members/*", "members/acme").replace("*/*", "*/cordon").replace("*", "999")
         for method in {"<": ["GET"], ">": ["POST"]}.get(rule[0], ["GET", "POST"]):
             with ask(role, method, path) as response:
                 if role is None:

@@ -42,7 +42,7 @@ fn imported_partitions_run_jobs_on_their_own_nodes() {
         queues["queues"].as_array().unwrap().iter().find(|queue| queue["name"] == name).unwrap()
     };
     assert_eq!(queue("gpu")["weight"], 7, "the operator's setting is kept");
-    assert_eq!(queue("vision")["parent"], "research");
+    assert_eq!(dev.json(&["team", "show", "vision"])["parent"], "research");
     assert_eq!(queue("default")["effective_policy"]["max_time_ms"], 3_600_000);
     let long = dev.rowen(&["submit", "--time-limit", "2h", "--", "true"]);
     assert!(text(&long.stderr).contains("allows at most 1h"), "{}", text(&long.stderr));
@@ -53,10 +53,8 @@ fn imported_partitions_run_jobs_on_their_own_nodes() {
     };
     assert_eq!(run(&[]), second.as_str());
     assert_eq!(run(&["--queue", "debug"]), first.as_str());
-    run(&["--queue", "vision", "--set", "tenant=vision"]);
-    let other =
-        dev.rowen(&["submit", "--queue", "vision", "--set", "tenant=teaching", "--", "true"]);
-    assert!(!other.status.success(), "{}", text(&other.stdout));
+    run(&["--queue", "debug", "--team", "vision"]);
+    assert_eq!(dev.json(&["team", "show", "research"])["used_gpus"], 1);
     dev.stop();
 }
 
@@ -70,7 +68,7 @@ fn a_restricted_partition_stays_closed_until_the_operator_opens_it() {
     let conf = directory.path().join("slurm.conf");
     let lines = format!(
         "PrivateData=jobs\nNodeName={secret},{open} Gres=gpu:a100:4\n\
-         PartitionName=secret Nodes={secret} AllowGroups=staff\nPartitionName=open Nodes={open}\n"
+         PartitionName=secret Nodes={secret} AllowQos=high\nPartitionName=open Nodes={open}\n"
     );
     std::fs::write(&conf, lines).unwrap();
     let check = |state: &str, is_accepted: bool| {
@@ -86,5 +84,47 @@ fn a_restricted_partition_stays_closed_until_the_operator_opens_it() {
     assert_eq!(dev.wait_state(&job, "running")["tasks"][0]["node"], open);
     dev.done(&["queue", "set", "secret", "--allow-accounts", "all"]);
     check("is open to all accounts", true);
+    dev.stop();
+}
+
+#[test]
+fn tenants_stay_until_the_operator_converts_them() {
+    let _slot = shared();
+    let directory = tempfile::tempdir().unwrap();
+    let dev = Dev::start(&directory.path().join("data"), 1);
+    let [conf, dump] =
+        ["slurm.conf", "dump"].map(|name| directory.path().join(name).to_str().unwrap().to_owned());
+    std::fs::write(&conf, "NodeName=extra\nPartitionName=own Nodes=extra AllowAccounts=lab\n")
+        .unwrap();
+    let import = |account: &str, flags: &[&str]| {
+        std::fs::write(
+            &dump,
+            format!("Cluster - c\nAccount - lab{account}\nParent - lab\nUser - ann\n"),
+        )
+        .unwrap();
+        dev.json(&[&["import", "slurm", &conf, &dump], flags].concat())
+    };
+    dev.done(&[
+        "token",
+        "create",
+        "laptop",
+        "--role",
+        "submitter",
+        "--user",
+        "ann",
+        "--tenant",
+        "lab",
+    ]);
+    let first = import("", &[]);
+    assert_eq!(
+        (&first["tenants"][0]["name"], &first["teams"]),
+        (&"lab".into(), &serde_json::json!([]))
+    );
+    assert_eq!(dev.json(&["queue", "show", "own"])["tenant"], "lab");
+
+    assert_eq!(import(":GrpJobs=2", &["--teams"])["tokens_to_replace"][0], "laptop");
+    assert!(dev.json(&["queue", "show", "own"])["tenant"].is_null());
+    dev.done(&["team", "add-member", "lab", "bob"]);
+    assert_eq!(import("", &[])["kept"][0], "team lab: --max-running 2 --members bob");
     dev.stop();
 }

@@ -99,7 +99,8 @@ class Site:
             for name in sorted(set(re.findall(rf"\b[pq]-{scenario.name}", scenario.text))):
                 own = [word for step in scenario.setup if step.words[1:3] == ["partition", name] for word in step.words[3:]]
                 with (self.slurm.directory / "slurm.conf").open("a") as conf:
-                    print(f"PartitionName={name} Nodes=n[1-4]", *own, file=conf)
+                    # A node can be in at most 64 partitions.
+                    print(f"PartitionName={name} Nodes=n[{'1-2' if name[0] == 'p' else '3-4'}]", *own, file=conf)
         for user in USERS:
             if accounts := sorted(account for one in scenarios for name, account in one.members if name == user):
                 self.sacctmgr("add", "user", user, f"account={','.join(accounts)}")
@@ -154,9 +155,9 @@ class Side:
         user = actor.partition(":")[0]
         if user == "root":
             return self.cluster.run(*words)
-        # Rowen's users have no credentials, and find the login node's socket.
-        cluster = replace(self.cluster, env={key: value for key, value in self.cluster.env.items() if "ROWEN" not in key})
-        return cluster.run("setpriv", f"--reuid={user}", "--regid=65534", "--init-groups", *words)
+        env = {key: value for key, value in self.cluster.env.items() if key != "ROWEN_TLS"}
+        cluster = replace(self.cluster, env=env | {"ROWEN_ADDR": f"unix:{self.cluster.directory}/login.sock"})
+        return cluster.run("/usr/bin/setpriv", f"--reuid={user}", "--regid=65534", "--init-groups", *words)
 
     def squeue(self, actor: str, jobs: list[str], columns: str) -> list[str]:
         names = ",".join(f"{self.scenario.name}.{job}" for job in jobs)
@@ -313,7 +314,7 @@ def start(directory: Path, scenarios: list[Scenario]) -> Site:
     add_users(directory)
     with ThreadPoolExecutor() as pool:
         slurm = pool.submit(machines.slurm, directory / "slurm", GPUS_PER_NODE, SETTINGS)
-        rowen = pool.submit(machines.rowen, directory / "rowen", GPUS_PER_NODE)
+        rowen = pool.submit(machines.rowen, directory / "rowen", GPUS_PER_NODE, has_login_node=True)
         site = Site(slurm.result(), rowen.result())
     site.create(scenarios)
     site.slurm.output("scontrol", "reconfigure")

@@ -106,9 +106,9 @@ pub fn convert_site(files: SiteFiles<'_>, read: ReadFile<'_>) -> Result<Site, Fi
     if read(&files.conf.with_file_name("gres.conf")).is_ok() {
         findings.note("", "gres.conf was not read; the GPUs come from Gres in slurm.conf");
     }
-    let partitions = partitions::select(conf.partitions, files.partitions, files.conf)?;
+    let (partitions, others) = partitions::select(conf.partitions, files.partitions, files.conf)?;
     let has_tenants = files.dump.is_some() && files.accounts == AccountsAs::Tenants;
-    partitions::label(&partitions, &conf.node_sets, has_tenants, &mut nodes)?;
+    partitions::label((&partitions, &others), &conf.node_sets, has_tenants, &mut nodes)?;
     if has_tenants {
         for node in nodes.iter().filter(|node| {
             let mut keys = node.labels.keys();

@@ -103,7 +103,19 @@ fn a_member_is_always_charged_and_nobody_else_is() {
         (EVE, job("nlp")),
         (BOB, JobSpec { queue: "nlp".into(), ..of("vision") }),
     ];
-    expect![[""]].assert_eq(&cases.map(|(user, spec)| charged(&mut world, user, spec)).join("\n"));
+    expect![[r#"
+        nlp
+        nlp
+        vision
+        nlp
+        nlp
+        default
+        field: team: ann is not a member of team default; choose a team from `rowen team list --mine`, or ask the team's lead or an operator to add you
+        field: team: ann is not a member of team vision; choose a team from `rowen team list --mine`, or ask the team's lead or an operator to add you
+        field: team: there is no team absent; run `rowen team list` to list the teams
+        field: team: eve is not a member of team nlp; choose a team from `rowen team list --mine`, or ask the team's lead or an operator to add you
+        field: queue: queue nlp does not accept this job of eve; use another queue or team, or ask an operator to change the queue's --members
+        field: queue: queue nlp does not accept this job of bob; use another queue or team, or ask an operator to change the queue's --members"#]].assert_eq(&cases.map(|(user, spec)| charged(&mut world, user, spec)).join("\n"));
 }
 
 #[test]
@@ -165,7 +177,7 @@ fn a_limit_spans_all_queues_and_delays_no_other_team() {
     set(&mut world, "nlp", &["ann"], |team| team.account.quota.limit_gpus = Some(4));
     let [first, second, other] = [(ANN, "nlp"), (ANN, "default"), (BOB, "default")]
         .map(|(user, queue)| start(&mut world, user, queue));
-    expect![[""]].assert_eq(&world.said(second));
+    expect!["team nlp is limited to 4 GPUs; 4 more would exceed the limit; starts by 1970-01-01 01:18:40 UTC at the latest, when job 1 reaches its time limit"].assert_eq(&world.said(second));
     assert_eq!(world.job(other).state, JobState::Running);
     world.finish(first, 0);
     world.run();
@@ -184,7 +196,7 @@ fn a_parents_budget_covers_its_teams() {
     set(&mut world, "vision", &["bob"], |team| team.account.parent = Some("science".into()));
     let [first, second] =
         [(ANN, "nlp"), (BOB, "default")].map(|(user, queue)| start(&mut world, user, queue));
-    expect![[""]].assert_eq(&world.said(second));
+    expect!["team science allows 7 GPU-hours for all users (--budget); the job needs 4 GPU-hours to reach its time limit, but `rowen queue limits` shows less left, so shorten it with `rowen job set --time-limit`, or ask an operator to raise the budget"].assert_eq(&world.said(second));
     world.now_ms += HOUR_MS / 2;
     world.finish(first, 0);
     world.run();

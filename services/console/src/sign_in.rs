@@ -196,7 +196,7 @@ fn welcome(guest: &Visit, token: &str) -> Page {
         section.card {
             h2 { "Get started" }
             p { "Trying a model creates an API key with a budget of $1 a day, which expires in one day." }
-            div.actions { (action("Try a model", &["playground", "key"], None)) (link_button("Rent GPUs", &["market"])) (link_button("Your team", &["members"])) }
+            div.actions { (action("Try a model", &["playground", "key"], None)) (link_button("Rent GPUs", &["market"])) (link_button("Your members", &["members"])) }
         }
     };
     Page::new("Welcome", body)

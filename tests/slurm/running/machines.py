@@ -190,9 +190,10 @@ def features(node: str) -> str:
     return "fast" if node in ("n3", "n4") else "slow"
 
 
-def rowen(directory: Path, gpus: int = GPUS) -> Cluster:
+def rowen(directory: Path, gpus: int = GPUS, has_login_node: bool = False) -> Cluster:
+    """Starts Rowen. A login node needs TLS, and its socket is `login.sock` in the directory."""
     directory.mkdir()
-    setup, commands = testbed.Cluster(directory, ["127.0.0.1:15021"], env=ENV), directory / "bin"
+    setup, commands = testbed.Cluster(directory, ["127.0.0.1:15021"], tls=has_login_node, env=ENV), directory / "bin"
     setup.run("slurm", "install", commands)
     (commands / "rowen").symlink_to(ROWEN)
     cluster = Cluster(commands, directory, setup.env | {"PATH": f"{commands}:{ENV['PATH']}"})
@@ -200,8 +201,12 @@ def rowen(directory: Path, gpus: int = GPUS) -> Cluster:
     node["gpu"] = {"model": "h100", "count": gpus, "memory_mib": 81_920}
     nodes = [node | {"names": name, "labels": {features(name): "true"}} for name in NODES]
     setup.write("fabric.json", {"site": "site", "leafs": [{"names": "leaf"}], "nodes": nodes})
-    setup.start("serve", *setup.prepare_replica("serve", setup.addresses[0], "[timing]\nnode_lease_ms = 60000\n"))
+    settings = f'join_tokens = true\nsecret_key = "{directory}/secret.key"\n' if has_login_node else ""
+    setup.start("serve", *setup.prepare_replica("serve", setup.addresses[0], settings + "[timing]\nnode_lease_ms = 60000\n"))
     wait(cluster, "rowen serve", lambda: cluster.run("rowen", "fabric", "set", "fabric.json").returncode == 0)
+    if has_login_node:
+        token = setup.run("join-token", "create", "--role", "login").strip()
+        setup.start("login", "login-node", "--dir", "login", "--socket", "login.sock", ROWEN_JOIN_TOKEN=token)
     for queue in ("gpu", "other"):
         cluster.output("rowen", "queue", "set", queue)
     # Rowen has no setting like FirstJobId.

@@ -13,6 +13,7 @@ const CASES: &str = r#"
 "kind": "batch" | /kind | "batch"
 "tenant": "acme" | /tenant | "acme"
 "queue": "lab" | /queue | "lab"
+"team": "nlp" | /team | "nlp"
 "priority": 7 | /priority | 7
 "workers": 6 | /workers | 6
 "processes_per_worker": 2, "resources": {"gpus": 2} | /processes_per_worker | 2

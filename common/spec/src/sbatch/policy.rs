@@ -19,10 +19,16 @@ const UNLIMITED_S: u64 = 365 * 86_400;
 pub(super) fn check(options: &Options, queue: &QueueNodes) -> Result<(), Problem> {
     let name = &queue.queue;
     if queue.rejects_account {
-        let text = format!(
-            "Invalid account or account/partition combination specified: partition {name} does not accept the job's \
-             account; specify an allowed account that you belong to, or another partition"
-        );
+        let cause = match queue.foreign_team.as_str() {
+            "" => format!(
+                "partition {name} does not accept the job's account; specify an allowed account that you belong to, or \
+                 another partition"
+            ),
+            team => format!(
+                "you are not a member of team {team}; `rowen team list --mine` lists your teams"
+            ),
+        };
+        let text = format!("Invalid account or account/partition combination specified: {cause}");
         return Err(options.problem(if options.has("account") { "account" } else { "" }, text));
     }
     if queue.rejects_user {

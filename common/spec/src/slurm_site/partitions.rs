@@ -46,12 +46,12 @@ const NEUTRAL: [(&str, &[&str]); 8] = [
     ("PreemptMode", &["off"]),
 ];
 
-/// Checks the names of the partitions, and returns the requested ones without their neutral settings.
+/// Checks the names of the partitions, and returns the requested ones and the others, without their neutral settings.
 pub(super) fn select(
     mut all: Vec<Entry>,
     requested: &[String],
     conf: &Path,
-) -> Result<Vec<Entry>, FileError> {
+) -> Result<(Vec<Entry>, Vec<Entry>), FileError> {
     let mut taken = BTreeSet::from([DEFAULT_QUEUE.to_owned(), LEASED_QUEUE.to_owned()]);
     for entry in &mut all {
         let name = names::checked(entry, "PartitionName", &entry.name)?;
@@ -80,13 +80,14 @@ pub(super) fn select(
         let text = format!("unknown partition {name}; the partitions are {}", known.join(", "));
         return Err(file_error(conf, text));
     }
-    all.retain(|entry| wanted.is_empty() || wanted.contains(&site_name(&entry.name)));
-    Ok(all)
+    Ok(all
+        .into_iter()
+        .partition(|entry| wanted.is_empty() || wanted.contains(&site_name(&entry.name))))
 }
 
 /// Labels the nodes of each partition. With `mark_open`, also marks the nodes that all accounts may use.
 pub(super) fn label(
-    partitions: &[Entry],
+    (partitions, others): (&[Entry], &[Entry]),
     node_sets: &[Entry],
     mark_open: bool,
     nodes: &mut [NodeRecord],
@@ -96,8 +97,7 @@ pub(super) fn label(
     let sets: BTreeMap<&str, &Entry> = node_sets.iter().map(|set| (&*set.name, set)).collect();
     let mut is_closed_at: BTreeMap<usize, bool> = BTreeMap::new();
     for partition in partitions {
-        let is_closed =
-            !access::unenforced(partition).is_empty() || partition.get("AllowAccounts").is_some();
+        let is_closed = is_closed(partition);
         let is_open =
             !is_closed && ACCOUNT_LISTS.iter().all(|(key, _)| partition.get(key).is_none());
         let mut keys = vec![partition_label(&partition.name)];
@@ -115,10 +115,20 @@ pub(super) fn label(
             }
         }
     }
+    // A later import could not remove the label from the nodes that another partition opens.
+    for other in others.iter().filter(|other| !is_closed(other)) {
+        for index in members(other, &sets, &by_name, nodes).unwrap_or_default() {
+            is_closed_at.remove(&index);
+        }
+    }
     for (index, _) in is_closed_at.into_iter().filter(|(_, is_closed)| *is_closed) {
         nodes[index].labels.insert(CLOSED_LABEL.to_owned(), "true".to_owned());
     }
     Ok(())
+}
+
+fn is_closed(partition: &Entry) -> bool {
+    !access::unenforced(partition).is_empty() || partition.get("AllowAccounts").is_some()
 }
 
 /// The indexes of the nodes of a partition or a node set.

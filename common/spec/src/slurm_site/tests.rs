@@ -153,7 +153,10 @@ fn every_restriction_without_a_counterpart_closes_the_queue() {
         let site = convert(&[("slurm.conf", &conf)], &[]).unwrap();
         let options = site.queues[0].options().join(" ");
         assert_eq!(options.contains("--allow-accounts none"), is_closed, "{settings}");
-        assert_eq!(site.fabric.nodes[0].labels.contains_key(CLOSED_LABEL), is_closed);
+        assert_eq!(
+            site.fabric.nodes[0].labels.contains_key(CLOSED_LABEL),
+            site.queues[0].is_restricted()
+        );
     };
     let closing = "AllowGroups=staff AllowQos=high DenyQos=low RootOnly=YES AllocNodes=login1 ReqResv=YES \
         State=DOWN MaxTime=0 DenyAccounts=ALL";
@@ -360,6 +363,7 @@ fn limits_resolve_as_in_slurm() {
             bio --parent science --tenant bio --max-submitted 20 --user-max-running 6 --user-max-submitted 8 --max-job-gpus 2 --max-job-nodes 4 --for-user bio/bob:gpus=4,budget=10/month
             tenant bio {"bob", "eve"}
             tenant science {"ann"}
+            a user's association with one partition does not keep the user out of the others (bio/eve: gpu)
             an account's share and Grp limits apply only to jobs in the account's queue, and a partition's limits only to jobs in the partition's queue; a user's limits apply in each queue separately
             each GrpTRESMins became a budget that starts unused, and jobs under it need a time limit
             found no topology.conf next to slurm.conf, so the fabric has no switches

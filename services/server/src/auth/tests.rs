@@ -28,6 +28,7 @@ use crate::{
 const POLICY: &[(&str, &[&str])] = &[
     ("replica/r1", &["ReplicaService/*", "RaftTransport/*", "ClusterService/AdmitReplica"]),
     ("agent/n1", &["AgentService/*", "JoinService/RenewCertificate"]),
+    ("login/l1", &["TeamsService/IntroduceUser", "JoinService/RenewCertificate"]),
     ("gateway/g1", &["BatchService/*", "GatewayService/*"]),
     (
         "kube/k1",
@@ -102,6 +103,8 @@ const SUBMIT_JOBS: &[&str] = &[
     "AccessService/SetSecret",
     "AccessService/ListSecrets",
     "AccessService/RemoveSecret",
+    "TeamsService/ChangeTeamMembers",
+    "TeamsService/SetDefaultTeam",
 ];
 /// Shows how much of the cluster is used and reserved, and by whom, but no jobs.
 const SEE_USAGE: &[&str] = &[
@@ -113,6 +116,7 @@ const SEE_USAGE: &[&str] = &[
     "CalendarService/GetPower",
     "ClusterService/GetStatus",
     "ConsoleService/GetOverview",
+    "TeamsService/ListTeams",
 ];
 /// All other RPCs that show the cluster and change nothing.
 const SEE_ALL: &[&str] = &[
@@ -174,6 +178,7 @@ const ANYBODY: &[&str] = &[
     "ConsoleService/GetInvitation",
     "ConsoleService/OpenSession",
     "JoinService/GetAuthority",
+    "JoinService/JoinLoginNode",
     "JoinService/JoinNode",
     "JoinService/JoinReplica",
 ];
@@ -205,7 +210,7 @@ fn allows(may: &[&str], service: &str, method: &str) -> bool {
             "see market" => found(SEE_MARKET),
             "buy" => found(BUY),
             "machines" => found(MACHINES),
-            "operate" => !found(MACHINES),
+            "operate" => !found(MACHINES) && method != "IntroduceUser",
             rpc => is_in(&[rpc], service, method),
         })
 }

@@ -46,7 +46,22 @@ fn accounts_become_teams() {
     let lines = Vec::from_iter(
         queues.chain(teams).chain(site.notes.clone()).chain(site.unsupported.clone()),
     );
-    expect![[""]].assert_eq(&lines.join("\n"));
+    expect![[r#"
+        queue gpu --nodes partition.gpu --user-max-running 5
+        queue default --parent gpu
+        queue own --members @Lab,@staff --nodes partition.own --allow-accounts bio,science
+        team root {"root"} {} --limit 100 --for-user root:running=10
+        team science {"ann"} {"ann"} --parent root --weight 3 --budget 10 --for-user ann:running=4
+        team art {} {} --parent root --model h100_80gb=2 --user-max-running 10
+        team bio {"ann", "bob", "eve"} {} --parent science --max-submitted 20 --user-max-running 6 --for-user bob:gpus=4
+        a team's limit for a user also applies in a queue that allows more, unlike in Slurm (science in gpu)
+        a user's association with one partition does not keep the user out of the others (bio/eve: gpu)
+        a user's limits in a team also count that user's jobs in the teams below it, unlike in Slurm (science/ann)
+        each GrpTRESMins became a budget that starts unused, and jobs under it need a time limit
+        found no topology.conf next to slurm.conf, so the fabric has no switches
+        the usage of a budget does not decay, unlike with PriorityDecayHalfLife
+        users can raise their jobs' priority unless you set `rowen queue set --max-priority 50`
+        user Coordinator (ann: art): only a member can lead a team; see `rowen team set --leads`"#]].assert_eq(&lines.join("\n"));
     assert_eq!(site.default_teams, [("ann".to_owned(), "bio".to_owned())].into());
     assert!(site.needs_account && site.tenants.is_empty());
     assert!(site.fabric.nodes[1].labels.contains_key(CLOSED_LABEL));

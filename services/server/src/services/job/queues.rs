@@ -110,6 +110,7 @@ fn describe_part(
             rejects_user: team
                 .clone()
                 .is_ok_and(|team| applicant.check_queue(view, &queue, team).is_err()),
+            foreign_team: account.filter(|_| team.is_err()).unwrap_or_default().to_owned(),
             rejects_account: team.map_or(true, is_rejected),
             queue,
         }
