@@ -76,6 +76,8 @@ pub(crate) struct Book<'a> {
     served: BTreeSet<String>,
     /// Counts the changes that can affect the scheduling order.
     changes: u64,
+    /// Counts those that can move a queue forward.
+    shuffles: u64,
     reservations: Reservations,
     /// GPUs that are free or that fillers have.
     open: OnceCell<u64>,
@@ -101,6 +103,7 @@ impl<'a> Book<'a> {
             host_ms: BTreeMap::new(),
             served: BTreeSet::new(),
             changes: 0,
+            shuffles: 0,
             reservations: Reservations::default(),
             open: OnceCell::new(),
             limits_lending: OnceCell::new(),
@@ -163,6 +166,7 @@ impl<'a> Book<'a> {
     fn count(&mut self, account: &Account<'_>, gpus: &ModelGpus, sign: i64) {
         let add = |sum: &mut u64, gpus: u64| *sum = sum.strict_add_signed(sign * gpus as i64);
         self.changes += 1;
+        self.shuffles += 1;
         for queue in &account.line {
             let given = self.given.entry(queue.id).or_default();
             gpus.iter()
@@ -207,6 +211,7 @@ impl<'a> Book<'a> {
     pub(crate) fn forget_served(&mut self) {
         self.served.clear();
         self.changes += 1;
+        self.shuffles += 1;
     }
 
     /// What the cycle adds to the recent usage of a queue or a team, for fair share.

@@ -79,6 +79,8 @@ def teams(setup: Section, jobs: Section, lead: Section, share: Section, exceed: 
     exceed.run_next()
     cluster.wait_healthy()
 
+    shell("ssh login1 systemctl restart rowen-login")
+    login("ann", "rowen job list")
     check_usage_survives_the_leader(cluster)
     check_nodes_cannot_vouch(cluster)
     remove.run_next()
@@ -90,7 +92,7 @@ def check_charges() -> None:
     check(charged(hold("ann", "-p default -A grant-7")) == ("nlp", "default"), "a label avoids the charge")
     check(charged(hold("eve")) == ("default", "default"), "a user without a team is not charged to `default`")
     for flags in ["-A nlp", "-A nlp -p default", "-p nlp"]:
-        refuses("eve", f"sbatch -G1 -t10 {flags} --wrap true", "nlp" if 0 else "")
+        refuses("eve", f"sbatch -G1 -t10 {flags} --wrap true", "nlp")
     for flags in ["--team nlp", "--queue nlp", "--set tenant=nlp"]:
         refuses("eve", f"rowen submit --time-limit 10m {flags} -- true", "nlp")
         refuses("eve", f"rowen run --time-limit 10m {flags} -- true", "nlp")
@@ -114,7 +116,7 @@ def check_usage_survives_the_leader(cluster: Cluster) -> None:
     wait("the job", lambda: query("job", "show", job)["state"] == "running")
     leader = cluster.leader() or ""
     cluster[leader].service("stop")
-    login("ann", f"rowen wait {job}")
+    login("ann", f"until rowen job show {job} | grep -q completed; do sleep 1; done")
     check(cluster.leader() != leader, "the leader has not changed")
     cluster[leader].service("start")
 
@@ -130,5 +132,6 @@ def check_nodes_cannot_vouch(cluster: Cluster) -> None:
     tls, curl = cluster["n1"].files / "lib/rowen-agent/tls", CURL.format(cluster.leader())
     call = f"{curl} --http2 --cert {tls}/tls.crt --key {tls}/tls.key -H content-type:application/grpc --data-binary @-"
     for rpc, headers in [("TeamsService/IntroduceUser", ""), ("JobService/ListJobs", "-H rowen-user:ann")]:
-        said = shell(f"{call} {headers} {URL}/rowen.v1.{rpc}", "\0" * 5)
+        # The replica resets the stream after its refusal, which curl reports as an error.
+        said = shell(f"{call} {headers} --verbose {URL}/rowen.v1.{rpc} 2>&1 || true", "")
         check("grpc-status: 7" in said, f"an agent may call {rpc}: {said}")

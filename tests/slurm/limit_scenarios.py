@@ -304,7 +304,7 @@ ann release a -> AssocMaxNodePerJobLimit/max-job-nodes
 == grp-gpus
 set account @ GrpTRES=gres/gpu=3
 ann sbatch a -G2 -> running
-bob sbatch b -G2 -> AssocGrpGRES/limit
+bob sbatch b -G2 -> AssocGrpGRES
 bob sbatch c -> running
 ann scancel a -> gone
 job b -> running
@@ -312,35 +312,35 @@ job b -> running
 == grp-gpus-smaller-job
 set account @ GrpTRES=gres/gpu=3
 ann sbatch a -G2 -> running
-ann sbatch b -G2 -> AssocGrpGRES/limit
+ann sbatch b -G2 -> AssocGrpGRES
 bob sbatch c -G1 -> running
 
 == grp-gpus-children
 set account @ GrpTRES=gres/gpu=3
 set account @_x GrpTRES=gres/gpu=8
 ann:@_y sbatch a -G1 -> running
-bob:@_x sbatch b -G1 --array=1-4 -> 2 running, 2 AssocGrpGRES/limit
+bob:@_x sbatch b -G1 --array=1-4 -> 2 running, 2 AssocGrpGRES
 
 == grp-gpus-user
 set user ann @ GrpTRES=gres/gpu=2
 ann sbatch a -G2 -> running
-ann sbatch b -G1 -> AssocGrpGRES/user-limit
+ann sbatch b -G1 -> AssocGrpGRES
 bob sbatch c -G2 -> running
 
 == grp-gpus-zero
 set account @ GrpTRES=gres/gpu=0
 ann sbatch a -> running
-ann sbatch b -G1 -> AssocGrpGRES/limit
+ann sbatch b -G1 -> AssocGrpGRES
 
 == grp-gpus-user-too-large
 set user ann @ GrpTRES=gres/gpu=1
-ann sbatch a -G2 -> AssocGrpGRES/user-limit
+ann sbatch a -G2 -> AssocGrpGRES
 
 == grp-gpus-lowered
 set account @ GrpTRES=gres/gpu=4
 ann sbatch a -G2 -> running
 set account @ GrpTRES=gres/gpu=1
-bob sbatch b -G1 -> AssocGrpGRES/limit
+bob sbatch b -G1 -> AssocGrpGRES
 
 == budget
 set account @ GrpTRESMins=gres/gpu=100
@@ -498,7 +498,7 @@ job c -> running
 == two-grp-gpus
 set account @ GrpTRES=gres/gpu=3
 ann sbatch a -G2 -p p-@ -> running
-bob sbatch b -G2 -p q-@ -> AssocGrpGRES/limit
+bob sbatch b -G2 -p q-@ -> AssocGrpGRES
 ann scancel a -> gone
 job b -> running
 
@@ -534,7 +534,7 @@ set account @ GrpTRES=gres/gpu=3
 ann sbatch a -G1 -p p-@ -> running
 bob sbatch b -G1 -p p-@ -> QOSGrpJobsLimit/max-running
 bob sbatch c -G2 -p q-@ -> running
-ann sbatch d -G1 -p q-@ -> AssocGrpGRES/limit
+ann sbatch d -G1 -p q-@ -> AssocGrpGRES
 
 == two-qos-and-budget
 set partition p-@ QOS=@
@@ -585,9 +585,9 @@ bob update b Partition=q-@ -> AssocGrpJobsLimit/max-running
 set account @ GrpTRES=gres/gpu=3
 set account @_x GrpTRES=gres/gpu=2
 ann:@_x_z sbatch a -G2 -p p-@ -> running
-ann:@_x_w sbatch b -G1 -p q-@ -> AssocGrpGRES/limit
+ann:@_x_w sbatch b -G1 -p q-@ -> AssocGrpGRES
 ann:@_x_w scancel b -> gone
-bob:@_y sbatch c -G1 -p q-@ --array=1-2 -> 1 running, 1 AssocGrpGRES/limit
+bob:@_y sbatch c -G1 -p q-@ --array=1-2 -> 1 running, 1 AssocGrpGRES
 
 == nested-budget
 set account @ GrpTRESMins=gres/gpu=100
@@ -639,7 +639,7 @@ ann:@_y sbatch c -G1 -t40 -p q-@ -> running
 set user ann @_x MaxJobs=1
 set user ann @_y GrpTRES=gres/gpu=2
 ann:@_x sbatch a -G1 -p p-@ --array=1-2 -> 1 running, 1 AssocMaxJobsLimit/user-max-running
-ann:@_y sbatch b -G1 -p p-@ --array=1-3 -> 2 running, 1 AssocGrpGRES/user-limit
+ann:@_y sbatch b -G1 -p p-@ --array=1-3 -> 2 running, 1 AssocGrpGRES
 
 == both-default-account
 set user eve @_x

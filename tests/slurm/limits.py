@@ -38,7 +38,7 @@ WAIT_S = 60
 # The last state must outlast Slurm's bf_interval, so that every scheduler has considered the waiting jobs again.
 STABLE_S = 4
 SETTINGS = "AccountingStorageEnforce=limits,safe,qos\nPriorityDecayHalfLife=0\nPriorityUsageResetPeriod=NONE\n"
-QOS_LIMITS = "GrpJobs GrpSubmitJobs GrpTRES GrpTRESMins MaxJobsPU MaxSubmitJobsPU MaxTRESPerJob MaxTRESPerUser".split()
+QOS_LIMITS = "GrpJobs GrpSubmitJobs GrpTRES GrpTRESMins MaxJobsPU MaxSubmitJobsPU MaxTRESPerJob MaxTRESPerUser Flags".split()
 # Any other error does not count as a rejection.
 LIMIT_ERROR = (
     r"violates accounting/QOS policy|Node count specification invalid|(queue|team) \S+ (allows|has a GPU-hour budget)"

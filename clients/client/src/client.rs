@@ -33,6 +33,8 @@ const PAUSES: (Duration, Duration) = (Duration::from_millis(20), Duration::from_
 const DRY_RUN_PATIENCE: Duration = Duration::from_secs(300);
 /// How often a dry run is repeated after the leader has changed or the connection has failed.
 const DRY_RUN_RETRIES: u32 = 2;
+/// How long a first call waits for a login node's service.
+const LOGIN_RESTART: Duration = Duration::from_secs(3);
 
 /// The cluster to connect to, and the credentials to use.
 #[derive(Clone, Default)]
@@ -301,6 +303,7 @@ impl Client {
 
     async fn retry(&mut self, patience: Duration, mut send: Attempt) -> Result<Answer, CallError> {
         let deadline = Instant::now() + patience;
+        let restarted = Instant::now() + LOGIN_RESTART;
         let (mut pause, mut longest) = (PAUSES.0, FIRST_TRY.min(patience));
         let (mut before, mut rejecting) = (None, Vec::new());
         self.is_uncertain = false;
@@ -311,6 +314,12 @@ impl Client {
                 // A replica that is too busy to finish the TLS handshake still exists.
                 Err(error @ CallError::Unreachable { why: ConnectFailure::TimedOut, .. }) => error,
                 Err(error @ CallError::CertificateRefused { .. }) => error,
+                // The service of a login node may be restarting.
+                Err(CallError::Unreachable { addrs, why })
+                    if addrs.starts_with(SOCKET_PREFIX) && Instant::now() < restarted =>
+                {
+                    CallError::Unreachable { addrs, why }
+                }
                 Err(error) if !answered => return Err(error),
                 Err(error) => error,
                 // An address that drops packets has used up the time. The next call needs this connection, because it

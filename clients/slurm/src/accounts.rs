@@ -97,6 +97,14 @@ pub(crate) async fn sacctmgr(command: &mut Command) -> Outcome {
         ),
     };
     let format = words.iter().find_map(|word| word.strip_prefix("format=")).unwrap_or(usual);
+    let users =
+        words.iter().filter_map(|word| word.strip_prefix("user=").or(word.strip_prefix("users=")));
+    ensure!(
+        users
+            .flat_map(|list| list.split(','))
+            .all(|user| user.is_empty() || user.eq_ignore_ascii_case(&unix_user())),
+        "only your own accounts can be listed; use `rowen team list --user` for another user's"
+    );
     let mut rows = associations(command).await?;
     let accounts = words
         .iter()

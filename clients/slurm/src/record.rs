@@ -267,9 +267,14 @@ impl<'a> Record<'a> {
         claimed.unwrap_or(&self.job.person)
     }
 
+    /// The team that is charged, or else the account as it was submitted.
     pub(crate) fn account(&self) -> &'a str {
-        let own = if self.spec.team.is_empty() { &self.spec.tenant } else { &self.spec.team };
-        self.attribute("SLURM_JOB_ACCOUNT").unwrap_or(own)
+        if self.spec.team.is_empty() { self.label() } else { &self.spec.team }
+    }
+
+    /// The account as it was submitted, or else the tenant.
+    pub(crate) fn label(&self) -> &'a str {
+        self.attribute("SLURM_JOB_ACCOUNT").unwrap_or(&self.spec.tenant)
     }
 
     pub(crate) fn qos(&self) -> &'a str {

@@ -68,7 +68,7 @@ pub struct Site {
     pub queues: Vec<SiteQueue>,
     /// One team per account, with parents before their children.
     pub teams: Vec<SiteTeam>,
-    /// The default team of each user who is in several.
+    /// The default team of each user.
     pub default_teams: BTreeMap<String, String>,
     /// Whether Slurm rejects the jobs of users who are in no account.
     pub needs_account: bool,

@@ -4,7 +4,10 @@
 //! share at each level of the queue tree. Within a queue, jobs are ordered by priority, and then take [`Turns`] by team
 //! and user. A queue with the order `shortest` sorts by priority and then by remaining GPU time.
 
-use std::{cmp::Reverse, collections::BTreeMap};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BinaryHeap},
+};
 
 use rowen_planted::{Bug, planted};
 use rowen_state::{
@@ -50,7 +53,12 @@ pub(crate) struct Fair<'a> {
     lanes: Vec<Lane<'a>>,
     /// The current lane, which stays current until the queues' usage changes.
     turn: Option<(usize, u64)>,
+    /// The lanes, each with a rank that it has had since `ranked` was [`Book::shuffles`]. No rank has fallen since.
+    heap: BinaryHeap<Reverse<(Rank, usize)>>,
+    ranked: Option<u64>,
 }
+
+type Rank = (Turn, Vec<(bool, u128)>);
 
 struct Lane<'a> {
     name: &'a str,
@@ -99,7 +107,7 @@ impl<'a> Order<'a> {
         if !planted(Bug::QueuesByName) {
             lanes.sort_by_key(Lane::queue_id);
         }
-        Order::Fair(Fair { lanes, turn: None })
+        Order::Fair(Fair { lanes, turn: None, heap: BinaryHeap::new(), ranked: None })
     }
 
     /// Ends the order where fair share would reach a new job.
@@ -134,7 +142,7 @@ impl<'a> Order<'a> {
 
     /// Skips the remaining jobs in the queue of the job that was returned last.
     pub(crate) fn skip_queue(&mut self) {
-        if let Order::Fair(Fair { lanes, turn: Some((at, _)) }) = self {
+        if let Order::Fair(Fair { lanes, turn: Some((at, _)), .. }) = self {
             lanes[*at].turns = Turns::default();
         }
     }
@@ -157,13 +165,31 @@ impl<'a> Fair<'a> {
             |(at, changes): &(usize, u64)| *changes == book.changes && !self.lanes[*at].is_empty();
         let at = match self.turn.filter(same) {
             Some((at, _)) => at,
-            None => {
-                let waiting = (0..self.lanes.len()).filter(|at| !self.lanes[*at].is_empty());
-                waiting.min_by_key(|at| self.lanes[*at].rank(book))?
-            }
+            None => self.first(book)?,
         };
         self.turn = Some((at, book.changes));
         self.lanes[at].next(book)
+    }
+
+    /// The lane with the lowest rank that has jobs left.
+    fn first(&mut self, book: &Book<'_>) -> Option<usize> {
+        let lanes = &self.lanes;
+        if self.ranked.replace(book.shuffles) != Some(book.shuffles) {
+            let waiting = (0..lanes.len()).filter(|at| !lanes[*at].is_empty());
+            self.heap = waiting.map(|at| Reverse((lanes[at].rank(book), at))).collect();
+            return self.heap.peek().map(|Reverse((_, at))| *at);
+        }
+        loop {
+            let Reverse((known, at)) = self.heap.pop()?;
+            if !lanes[at].is_empty() {
+                let rank = lanes[at].rank(book);
+                let is_current = rank == known;
+                self.heap.push(Reverse((rank, at)));
+                if is_current {
+                    return Some(at);
+                }
+            }
+        }
     }
 }
 
@@ -194,7 +220,7 @@ impl<'a> Lane<'a> {
     }
 
     /// The lane with the lowest rank goes first.
-    fn rank(&self, book: &Book<'_>) -> (Turn, Vec<(bool, u128)>) {
+    fn rank(&self, book: &Book<'_>) -> Rank {
         let is_owed = |queue: &Queue| book.goes_first(queue) && !planted(Bug::GuaranteeIgnored);
         let turn = match book.served.contains(self.name) {
             _ if self.line.iter().any(|level| is_owed(level.queue)) => Turn::Owed,

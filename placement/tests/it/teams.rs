@@ -133,6 +133,15 @@ fn groups_and_a_choice_decide_the_default_team() {
     set(&mut world, "nlp", &["ann"], |_| ());
     assert_eq!(world.job(id).spec.team.as_deref(), Some("nlp"));
     assert_eq!(charged(&mut world, BOB, job("default")), "vision");
+    world.principal = BOB;
+    let mut limit = |ms| {
+        let settings = Settings {
+            time_limit: Some(rowen_state::model::NewLimit::To(Some(ms))),
+            ..Settings::default()
+        };
+        world.change(id, None, JobChange::Set(settings)).is_ok()
+    };
+    assert_eq!([limit(2 * HOUR_MS), limit(HOUR_MS / 2)], [false, true]);
     assert!(
         by(&mut world, BOB, TeamCommand::Choose { user: "bob".into(), team: "nlp".into() })
             .is_err()

@@ -15,6 +15,8 @@ from . import _saved
 from ._errors import RowenError
 
 DEFAULT_ADDRESS = "127.0.0.1:7077"
+LOGIN_DIRECTORY = "/run/rowen-login"
+LOGIN_SOCKET = f"unix:{LOGIN_DIRECTORY}/socket"
 #: The name in every replica's certificate from the cluster's CA.
 REPLICA_NAME = "replica.rowen"
 
@@ -98,6 +100,11 @@ def _addresses(addr: str | Sequence[str] | None) -> list[str]:
     addresses = [part.strip() for part in parts if part.strip()]
     if not addresses:
         raise _invalid("the list of addresses is empty; set ROWEN_ADDR to HOST:PORT")
+    if any(address.startswith("unix:/") for address in addresses):
+        raise _invalid(
+            "a login node serves only the `rowen` command; set ROWEN_ADDR to a replica, and use a token or `rowen login`, "
+            "or run `rowen` as a subprocess"
+        )
     return addresses
 
 
@@ -107,7 +114,8 @@ def _default_address() -> str:
             "cannot reach the REST API from this task: the node's agent forwards only the `rowen` command; "
             "set ROWEN_ADDR, ROWEN_TLS and ROWEN_TOKEN in the job's `env`, or run `rowen` as a subprocess"
         )
-    return DEFAULT_ADDRESS
+    # Any user of a shared machine could listen on the default address.
+    return LOGIN_SOCKET if os.path.isdir(LOGIN_DIRECTORY) else DEFAULT_ADDRESS
 
 
 def _parse(text: str) -> Address:

@@ -50,6 +50,11 @@ pub(super) fn refusal(
     [most, needs, left]: [u64; 3],
 ) -> (String, String) {
     let (detail, fix) = match kind {
+        LimitKind::Submitted
+            if most == 0 && (holder, name) == ("team", crate::scheduler::teams::DEFAULT_TEAM) =>
+        {
+            (", and you are in no other team".into(), "ask an operator or a team's lead to add you")
+        }
         LimitKind::Submitted | LimitKind::Running if most == 0 => {
             (String::new(), "use another {holder}, or ask an operator to raise the limit")
         }

@@ -12,9 +12,13 @@ pub(super) fn problem(problem: &TeamProblem) -> (String, String) {
             format!("{user} is not a member of team {team}"),
             "choose a team from `rowen team list --mine`, or ask the team's lead or an operator to add you",
         ),
-        TeamProblem::NotInQueue { queue, user } => (
-            format!("queue {queue} does not accept this job of {user}"),
-            "use another queue or team, or ask an operator to change the queue's --members",
+        TeamProblem::NotInQueue { queue, user, team: None } => (
+            format!("queue {queue} does not accept the jobs of {user}"),
+            "use another queue, or ask an operator to change the queue's --members",
+        ),
+        TeamProblem::NotInQueue { queue, user, team: Some(team) } => (
+            format!("queue {queue} does not accept the jobs of {user} in team {team}"),
+            "use another queue, submit a new job with another --team, or ask an operator to change the queue's --members",
         ),
         TeamProblem::OfTenant => ("a tenant's jobs have no team".into(), "omit the team"),
         TeamProblem::InvalidMember { name } => (

@@ -12,7 +12,7 @@ pub(crate) mod member;
 pub(crate) mod table;
 
 pub use self::charge::{Applicant, charged};
-pub use self::commands::{TeamCommand, TeamSettings};
+pub use self::commands::{TeamCommand, TeamSettings, own_queue};
 pub use self::member::Member;
 pub use self::table::{
     DEFAULT_TEAM, GroupSource, MAX_GROUPS, MAX_TEAM_DEPTH, Person, Roster, Teams,

@@ -21,7 +21,6 @@ pub(crate) enum Column {
     User,
     Queue,
     Tenant,
-    Team,
     Priority,
     State,
     Exit,
@@ -39,6 +38,7 @@ pub(crate) enum Column {
     GpuMemory,
     Nodes,
     Reason,
+    Team,
 }
 
 /// `job list`, as squeue has it: where a job runs, or why it does not.
@@ -55,7 +55,12 @@ pub(crate) fn list(jobs: &[JobView], asked: &[Column], now_ms: u64, style: Style
         [] => &[Id, Name, Queue, State, Gang, Time, User, Nodes],
         asked => asked,
     };
-    table(jobs, shown, Column::title, now_ms, style)
+    let has_teams =
+        asked.is_empty() && style.wide && jobs.iter().any(|job| job.spec.team.is_some());
+    let with_team = |column: &Column| {
+        [*column].into_iter().chain((has_teams && *column == Tenant).then_some(Team))
+    };
+    table(jobs, &Vec::from_iter(shown.iter().flat_map(with_team)), Column::title, now_ms, style)
 }
 
 /// `job history`.

@@ -9,6 +9,8 @@ use super::words::{count, shortened};
 
 /// The maximum width of a list of users. JSON output has the complete list.
 const USERS_CHARS: usize = 80;
+/// The same for a team's settings, which can list thousands of users.
+const OPTIONS_CHARS: usize = 400;
 
 pub(crate) fn show(view: &SlurmImportView, colour: bool) -> Printable {
     let queues = view
@@ -22,7 +24,7 @@ pub(crate) fn show(view: &SlurmImportView, colour: bool) -> Printable {
         vec![
             word(&team.name),
             word(shortened(&team.members.join(", "), USERS_CHARS)),
-            word(team.options.join(" ")),
+            word(shortened(&team.options.join(" "), OPTIONS_CHARS)),
         ]
     });
     let (nodes, queues_count) =

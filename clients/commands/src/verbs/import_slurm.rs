@@ -135,11 +135,7 @@ async fn apply(client: &mut Client, site: &mut Site, mut existing: Specs) -> Res
     for queue in &mut site.queues {
         if let Some(spec) = existing.get_mut(&queue.name) {
             // A tenant's queue would reject the jobs of the team that replaces the tenant.
-            if site
-                .teams
-                .iter()
-                .any(|team| team.account.name == spec.tenant && team.account.name != DEFAULT_QUEUE)
-            {
+            if site.teams.iter().any(|team| team.account.name == spec.tenant) {
                 spec.tenant.clear();
             }
             queue

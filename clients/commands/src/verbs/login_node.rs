@@ -35,6 +35,7 @@ pub(super) fn run(LoginNodeArgs { name, dir, socket, token }: LoginNodeArgs) -> 
     let (name, tls) =
         (name.unwrap_or_else(|| host.to_string_lossy().into_owned()), dir.join("tls"));
     on_all_cores(async {
+        let _logging = crate::logging::start("rowen-login");
         join::prepare_login_node(&name, &tls, &token).await?;
         let config = login::Config { tls, socket, renew_certificate: renew::command(&[])? };
         login::run(config, interrupted()?).await?;

@@ -200,11 +200,11 @@ impl Associations {
             root.map_or_else(|| first.clone(), |root| self.resolved(&root.association, &first));
         queue.limit_each_user(&base);
         let (allowed, partition) = (queue.policy.allow_accounts.clone(), queue.name.clone());
-        for name in self
-            .accounts
-            .keys()
-            .filter(|name| allowed.is_empty() || allowed.contains(&site_name(name)))
-        {
+        for name in self.accounts.keys().filter(|name| {
+            allowed.is_empty()
+                || allowed.contains(&site_name(name))
+                || allowed.contains(&super::names::team(name))
+        }) {
             match self.accounts_as {
                 AccountsAs::Teams => self.except_members(queue, name, &first, findings),
                 AccountsAs::Tenants if name == ROOT => {}

@@ -1,6 +1,6 @@
 //! Converts the names of Slurm partitions and accounts to queue names, tenant names and node labels.
 
-use rowen_state::scheduler::queues::QueueSpec;
+use rowen_state::scheduler::{queues::QueueSpec, teams::DEFAULT_TEAM};
 
 use super::entry::Entry;
 use crate::{FileError, sbatch::site_name};
@@ -30,4 +30,10 @@ pub(super) fn checked(entry: &Entry, key: &str, name: &str) -> Result<String, Fi
             Err(entry.error(key, format!("cannot convert the name {name:?}; {fix}")))
         }
     }
+}
+
+/// The name of an account's team. The team `default` is for the users who are in no account.
+pub(super) fn team(account: &str) -> String {
+    let name = site_name(account);
+    if name == DEFAULT_TEAM { format!("account-{name}") } else { name }
 }

@@ -189,7 +189,11 @@ pub(super) fn queues(
             policy: policy::convert(&mut entry, defaults, &children, findings)?,
             ..SiteQueue::default()
         };
-        if !has_teams && queue.policy.allow_accounts.len() == 1 {
+        if has_teams && dump.cluster.is_some() {
+            for list in [&mut queue.policy.allow_accounts, &mut queue.policy.deny_accounts] {
+                *list = list.iter().map(|account| names::team(account)).collect();
+            }
+        } else if !has_teams && queue.policy.allow_accounts.len() == 1 {
             queue.tenant = queue.policy.allow_accounts.first().cloned();
         }
         if entry.take_if("OverSubscribe", &["exclusive"]) {
@@ -215,6 +219,17 @@ pub(super) fn queues(
             parent: Some(queue.name.clone()),
             ..SiteQueue::default()
         });
+        // A list matches a job's team and the teams above it, so it needs no subaccounts.
+        for list in [&mut queue.policy.allow_accounts, &mut queue.policy.deny_accounts]
+            .into_iter()
+            .filter(|_| has_teams)
+        {
+            let below = children
+                .iter()
+                .filter(|(parent, _)| list.contains(&names::team(parent)))
+                .flat_map(|(_, below)| below);
+            *list = &*list - &below.map(|name| names::team(name)).collect();
+        }
         queue.close_for(&unenforced);
         queues.push(queue);
         queues.extend(default);

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rowen_state::scheduler::teams::{DEFAULT_TEAM, MAX_TEAM_DEPTH, Member};
+use rowen_state::scheduler::teams::{MAX_TEAM_DEPTH, Member};
 
 use super::{
     accounts::{report, report_user, take_weight, unknown_parent},
@@ -13,7 +13,7 @@ use super::{
     names,
     queue::SiteQueue,
 };
-use crate::{FileError, sbatch::site_name};
+use crate::FileError;
 
 /// The team that replaces an account.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -95,7 +95,7 @@ struct Person {
 
 impl Tree {
     fn index(&self, account: &str) -> Option<usize> {
-        self.lines.get(&site_name(account))?.last().copied()
+        self.lines.get(&names::team(account))?.last().copied()
     }
 
     fn add(
@@ -105,7 +105,11 @@ impl Tree {
         associations: &Associations,
         findings: &mut Findings,
     ) -> Result<(), FileError> {
-        let (account, name) = (entry.name.clone(), names::checked(&entry, "Account", &entry.name)?);
+        let account = entry.name.clone();
+        let name = names::team(&names::checked(&entry, "Account", &account)?);
+        if account == "default" {
+            findings.note("", format!("the account `default` became the team {name}, which `-A default` does not select"));
+        }
         if self.lines.contains_key(&name) {
             return Err(entry.error(
                 "Account",
@@ -113,7 +117,7 @@ impl Tree {
             ));
         }
         let above = parent.map(|name| {
-            self.lines.get(&site_name(name)).ok_or_else(|| unknown_parent(&entry, name))
+            self.lines.get(&names::team(name)).ok_or_else(|| unknown_parent(&entry, name))
         });
         let mut line = above.transpose()?.cloned().unwrap_or_default();
         if line.len() == MAX_TEAM_DEPTH {
@@ -138,15 +142,8 @@ impl Tree {
         Ok(())
     }
 
-    /// Adds a user to its teams. Returns the default team if there is a choice.
-    fn join(&mut self, name: &str, mut person: Person, findings: &mut Findings) -> Option<String> {
-        // That team lists nobody, because it has all users who are in no other.
-        if self.index(DEFAULT_TEAM).is_some_and(|index| person.teams.remove(&index))
-            && !person.teams.is_empty()
-        {
-            findings
-                .note(name, "a user who is in another account cannot use the account `default`");
-        }
+    /// Adds a user to its teams. Returns the default team.
+    fn join(&mut self, name: &str, person: Person, findings: &mut Findings) -> Option<String> {
         for index in &person.teams {
             let line = &self.lines[&self.teams[*index].account.name];
             let above = line
@@ -160,15 +157,20 @@ impl Tree {
             self.teams[*index].members.insert(name.to_owned());
         }
         for account in person.coordinates {
-            // A lead is always a member, and could then use an account that Slurm denies.
-            match self.index(&account).filter(|index| person.teams.contains(index)) {
-                Some(index) => drop(self.teams[index].leads.insert(name.to_owned())),
-                None => findings.unsupported("user", &format!("{name}: {account}"), "Coordinator"),
+            // A lead is always a member, so it leads only its own teams at or below the account.
+            let top = self.index(&account);
+            for index in &person.teams {
+                if top
+                    .is_some_and(|top| self.lines[&self.teams[*index].account.name].contains(&top))
+                {
+                    self.teams[*index].leads.insert(name.to_owned());
+                }
+            }
+            if top.is_none_or(|top| !person.teams.contains(&top)) {
+                findings.unsupported("user", &format!("{name}: {account}"), "Coordinator");
             }
         }
-        let default = person
-            .default
-            .filter(|index| person.teams.len() > 1 && person.teams.contains(index))?;
+        let default = person.default.filter(|index| person.teams.contains(index))?;
         Some(self.teams[default].account.name.clone())
     }
 }

@@ -121,7 +121,8 @@ macro_rules! with_filters {
             name: String,
             /// Select only jobs in these comma-separated states, for example `queued,holding`.
             state: String,
-            /// Select only the jobs of this tenant or team.
+            /// Select only the jobs of this tenant or team. The parameter can also be called `team`.
+            #[serde(alias = "team")]
             tenant: String,
             /// Select only jobs in this queue.
             queue: String,

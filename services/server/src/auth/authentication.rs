@@ -177,7 +177,12 @@ fn identify(
             return Err(SUSPENDED);
         }
         if !proof.holds(view) {
-            return Err("the certificate was revoked");
+            return Err(match identity.role {
+                rowen_tls::Role::Login => {
+                    "this login node was revoked; ask an operator to join it again"
+                }
+                _ => "the certificate was revoked",
+            });
         }
         let scope = match identity.role {
             rowen_tls::Role::Agent => Scope::Node(identity.name.clone()),

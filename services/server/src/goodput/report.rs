@@ -56,7 +56,10 @@ pub(crate) fn report(
         // Users of different tenants can have the same name.
         let of_team = if row.team.is_empty() { "(none)" } else { row.team.as_str() };
         let names = [
-            (tenant || user, &*row.account),
+            (
+                tenant || user,
+                if tenant || row.team.is_empty() { &*row.account } else { &row.tenant },
+            ),
             (team, of_team),
             (user, &row.user),
             (queue, &row.queue),

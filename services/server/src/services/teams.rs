@@ -8,7 +8,7 @@ use rowen_state::{
     command::Command,
     model::{Feature, RequestId},
     scheduler::teams::{
-        DEFAULT_TEAM, GroupSource, MAX_GROUPS, Member, TeamCommand, TeamSettings, Teams,
+        DEFAULT_TEAM, GroupSource, MAX_GROUPS, Member, TeamCommand, TeamSettings, Teams, own_queue,
     },
 };
 use tonic::{Code, Request, Response, Status};
@@ -53,14 +53,15 @@ impl v1::teams_service_server::TeamsService for TeamsApi {
         let (name, guarantee_gpus) =
             (settings.account.name.clone(), settings.guarantee_gpus.unwrap_or(0));
         let was_open = view.queue_named(&name).is_some_and(|queue| queue.spec.members.is_empty());
+        let mut warnings = settings_warnings(&view, &settings);
         let mut answer = self.change(&principal, id, TeamCommand::Set(settings.into())).await?;
         if guarantee_gpus > 0 {
-            let closed = was_open.then(|| {
-                format!("the existing queue {name} now accepts only the jobs of this team")
-            });
-            answer.get_mut().warnings =
-                closed.into_iter().chain(guarantees::excess(&self.0.log.view())).collect();
+            warnings.extend(was_open.then(|| {
+                format!("the existing queue {name} now accepts only the jobs of this team, and is removed with the team")
+            }));
+            warnings.extend(guarantees::excess(&self.0.log.view()));
         }
+        answer.get_mut().warnings = warnings;
         Ok(answer)
     }
 
@@ -82,7 +83,11 @@ impl v1::teams_service_server::TeamsService for TeamsApi {
     ) -> Result<Response<v1::TeamChanged>, Status> {
         let (principal, request) = (principal(&request)?, request.into_inner());
         let id = convert::request_id(request.request).map_err(invalid)?;
-        self.change(&principal, id, TeamCommand::Remove(request.name)).await
+        let queue = own_queue(&self.0.log.view(), &request.name)
+            .map(|name| format!("its queue {name} was removed too"));
+        let mut answer = self.change(&principal, id, TeamCommand::Remove(request.name)).await?;
+        answer.get_mut().warnings.extend(queue);
+        Ok(answer)
     }
 
     async fn change_team_members(
@@ -183,6 +188,37 @@ pub(super) async fn record_groups(
         TeamsApi(server.clone()).change(by, None, command).await?;
     }
     Ok(())
+}
+
+/// The effects of new settings that the operator may not intend.
+fn settings_warnings(view: &Cluster, new: &TeamSettings) -> Vec<String> {
+    let (teams, name) = (Teams::of(view), &new.account.name);
+    let old = teams.named(name).map(|team| teams.roster(team));
+    let is_gone = |member: &&String| {
+        let is_listed = |list: &BTreeSet<String>| list.contains(*member);
+        new.members.as_ref().is_some_and(|list| !is_listed(list))
+            && !new.leads.as_ref().is_some_and(is_listed)
+    };
+    let gone =
+        Vec::from_iter(old.into_iter().flat_map(|old| old.members.keys()).filter(is_gone).cloned());
+    let gone = (!gone.is_empty()).then(|| {
+        format!("the new members replace the old ones, so this removed {}; to add members, use `rowen team add-member`", gone.join(", "))
+    });
+    let own = [name.as_str()].into_iter().chain(teams.names_above(new.account.parent.as_deref()));
+    let own = BTreeSet::from_iter(own.map(|name| Member::Team(name).text()));
+    let excludes = |members: &BTreeSet<String>| {
+        !members.is_empty()
+            && members.is_disjoint(&own)
+            && members.iter().all(|one| matches!(Member::of(one), Member::Team(_)))
+    };
+    let closed = new
+        .queue
+        .iter()
+        .filter(|queue| view.queue_line(queue).iter().any(|one| excludes(&one.spec.members)));
+    let closed = closed.map(|queue| {
+        format!("queue {queue} rejects this team's jobs until you add team:{name} to its --members")
+    });
+    gone.into_iter().chain(closed).collect()
 }
 
 fn member(principal: &Principal) -> Result<String, Status> {

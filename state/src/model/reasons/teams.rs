@@ -12,7 +12,7 @@ use crate::model::{JobId, LimitKind};
 pub enum TeamProblem {
     Unknown { team: String },
     NotMember { team: String, user: String },
-    NotInQueue { queue: String, user: String },
+    NotInQueue { queue: String, user: String, team: Option<String> },
     OfTenant,
     InvalidMember { name: String },
     NotListed { team: String, member: String },

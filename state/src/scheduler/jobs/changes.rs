@@ -49,6 +49,9 @@ impl Cluster {
             }
         };
         self.check_change(&job, change, by)?;
+        if asks_for_more(&job, change) {
+            crate::scheduler::teams::charge::check_more_time(self, &job.spec, by)?;
+        }
         let tasks = job.has_parts().then(|| self.tasks_of(id)).into_iter().flatten();
         let mut changes = Vec::new();
         for (task, change) in tasks.filter_map(|task| Some((task, for_task(change, task)?))) {
@@ -383,6 +386,18 @@ impl Cluster {
 /// Whether a job is stopping at its time limit and will not be requeued.
 fn is_last(job: &Job) -> bool {
     job.stopping == Some(StopReason::TimeLimit) && !job.spec.control.requeue_at_limit
+}
+
+/// Whether a change can increase the GPU time that a job uses.
+fn asks_for_more(job: &Job, change: &JobChange) -> bool {
+    let JobChange::Set(new) = change else { return *change == JobChange::Requeue };
+    let is_longer = |old_ms| {
+        new.time_limit.is_some() && new_limit_ms(&job.spec, new).is_none_or(|ms| ms > old_ms)
+    };
+    job.spec.time_limit_ms.is_some_and(is_longer)
+        || new.replicas.is_some()
+        || new.restarts.is_some()
+        || new.hang_restarts.is_some()
 }
 
 /// The change that an array's change implies for one task's row, or `None` if the row is unaffected.

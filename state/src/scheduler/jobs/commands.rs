@@ -186,6 +186,7 @@ impl Cluster {
         outcome: &mut Outcome,
     ) -> Answer {
         let job = self.live_job(id)?;
+        teams::charge::check_more_time(self, &job.spec, principal)?;
         match self.shown_state(job) {
             _ if *job.spec.run.kind == JobKind::Interactive => Err(Refusal::JobInteractive(id)),
             JobState::Starting | JobState::Running => {

@@ -247,7 +247,8 @@ impl JobSpec {
 
     /// Whether `name` selects the job in a filter by tenant.
     pub fn is_listed_under(&self, name: &str) -> bool {
-        self.accounted_to() == name
+        // The team `default` has the name that stands for no tenant.
+        (self.team.is_none() && self.accounted_to() == name)
             || [&*self.account, &*self.team].iter().any(|own| own.as_deref() == Some(name))
     }
 

@@ -106,7 +106,10 @@ impl<'a> Applicant<'a> {
         match self.outside(cluster, queue, team) {
             Some(queue) if !self.is_operator() => {
                 let (queue, user) = (queue.spec.name.clone(), self.user.to_owned());
-                Err(invalid("queue", TeamProblem::NotInQueue { queue, user }))
+                Err(invalid(
+                    "queue",
+                    TeamProblem::NotInQueue { queue, user, team: team.map(str::to_owned) },
+                ))
             }
             _ => Ok(()),
         }
@@ -159,4 +162,16 @@ pub fn charged<'s>(
         true => Cow::Borrowed(spec),
         false => Cow::Owned(JobSpec { team: team.map(str::to_owned).into(), ..spec.clone() }),
     })
+}
+
+/// Checks that a job's user is still in its team, if that user asks for more GPU time for the job.
+pub(crate) fn check_more_time(
+    cluster: &Cluster,
+    spec: &JobSpec,
+    by: &Principal,
+) -> Result<(), FieldError> {
+    match spec.team.is_some() && by.job_user(cluster) == spec.user {
+        true => Applicant::of(spec, &spec.user, by).team(cluster, None).map(drop),
+        false => Ok(()),
+    }
 }

@@ -294,13 +294,21 @@ fn remove(cluster: &mut Cluster, name: &str) -> Result<(), Refusal> {
     };
     drop((teams, jobs));
     problem.map_or(Ok(()), |problem| Err(invalid("name", problem)))?;
-    let only_team = BTreeSet::from([Member::Team(name).text()]);
-    if cluster.queue_named(name).is_some_and(|queue| **queue.spec.members == only_team) {
+    if own_queue(cluster, name).is_some() {
         cluster.remove_queue(name)?;
     }
     cluster.teams.remove(id);
     budgets::follow_queues(cluster);
     Ok(())
+}
+
+/// The queue that is removed with a team: it has the team's name, and lists only that team.
+pub fn own_queue<'c>(cluster: &'c Cluster, team: &str) -> Option<&'c str> {
+    let only_team = BTreeSet::from([Member::Team(team).text()]);
+    cluster
+        .queue_named(team)
+        .filter(|queue| **queue.spec.members == only_team)
+        .map(|queue| &*queue.spec.name)
 }
 
 fn change_members(

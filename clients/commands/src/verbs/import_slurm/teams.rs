@@ -45,7 +45,7 @@ fn spec(team: &Team) -> v1::QueueSpec {
 /// The names of the teams that stand for accounts which a site has created.
 fn names(site: &Site) -> impl Iterator<Item = &String> {
     let accounts = site.teams.iter().map(|team| &team.account);
-    accounts.filter(|one| one.parent.is_some() && one.name != DEFAULT_TEAM).map(|one| &one.name)
+    accounts.filter(|one| one.parent.is_some()).map(|one| &one.name)
 }
 
 impl Accounts {
@@ -84,6 +84,20 @@ impl Accounts {
             .collect()
     }
 
+    /// The users who are in several teams after the import.
+    fn in_several_teams(&self, site: &Site) -> BTreeSet<String> {
+        let old = self
+            .teams
+            .iter()
+            .flat_map(|(name, team)| team.members.iter().map(move |user| (user, name)));
+        let new = site
+            .teams
+            .iter()
+            .flat_map(|team| team.members.iter().map(|user| (user, &team.account.name)));
+        let all = Vec::from_iter(BTreeSet::from_iter(old.chain(new)));
+        all.windows(2).filter(|pair| pair[0].0 == pair[1].0).map(|pair| pair[0].0.clone()).collect()
+    }
+
     /// Sets the teams. Returns their existing limits and members that the site does not have.
     pub(super) async fn apply(
         mut self,
@@ -91,9 +105,7 @@ impl Accounts {
         site: &mut Site,
         replaces_tenants: bool,
     ) -> Result<Vec<String>> {
-        let has_default = site.teams.iter().any(|team| team.account.name == DEFAULT_TEAM);
-        let closes_default =
-            site.needs_account && self.teams.is_empty() && !site.teams.is_empty() && !has_default;
+        let closes_default = site.needs_account && self.teams.is_empty() && !site.teams.is_empty();
         if closes_default {
             // The operator could otherwise not try a job.
             let own = client.who_am_i(v1::WhoAmIRequest::default()).await?.member;
@@ -103,7 +115,7 @@ impl Accounts {
                 site.teams[0].members.insert(own);
             }
         }
-        let mut kept = Vec::new();
+        let (mut kept, has_choice) = (Vec::new(), self.in_several_teams(site));
         for team in &site.teams {
             let (name, old) = (&team.account.name, self.teams.remove(&team.account.name));
             kept.extend(old.as_ref().map(|old| kept_from(team, old)).transpose()?.flatten());
@@ -125,7 +137,9 @@ impl Accounts {
                 .await
                 .with_context(|| format!("cannot set team {name}, so the import is incomplete"))?;
         }
-        for (user, team) in site.default_teams.clone() {
+        for (user, team) in
+            site.default_teams.clone().into_iter().filter(|(user, _)| has_choice.contains(user))
+        {
             client.set_default_team(SetDefaultTeamRequest { request: None, team, user }).await?;
         }
         if closes_default {

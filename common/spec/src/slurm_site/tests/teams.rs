@@ -62,7 +62,7 @@ fn accounts_become_teams() {
         the usage of a budget does not decay, unlike with PriorityDecayHalfLife
         users can raise their jobs' priority unless you set `rowen queue set --max-priority 50`
         user Coordinator (ann: art): only a member can lead a team; see `rowen team set --leads`"#]].assert_eq(&lines.join("\n"));
-    assert_eq!(site.default_teams, [("ann".to_owned(), "bio".to_owned())].into());
+    assert_eq!(site.default_teams["ann"], "bio");
     assert!(site.needs_account && site.tenants.is_empty());
     assert!(site.fabric.nodes[1].labels.contains_key(CLOSED_LABEL));
 }
@@ -138,5 +138,16 @@ fn a_misspelled_period_is_an_error() {
             .unwrap_err()
             .to_string()
             .contains("\"MONTLY\" is not a period")
+    );
+}
+
+#[test]
+fn the_account_default_keeps_its_members() {
+    let dump = "Cluster - c\nAccount - default\nAccount - a\nParent - default\nUser - u:DefaultAccount=default\nParent - a\nUser - u";
+    let site = site(AccountsAs::Teams, "PartitionName=p AllowAccounts=default", dump);
+    assert_eq!(site.default_teams["u"], "account-default");
+    assert!(
+        site.teams[1].members.contains("u")
+            && site.queues[0].policy.allow_accounts.contains("account-default")
     );
 }

@@ -280,7 +280,8 @@ fn of_command(seen: &Seen<'_>, after: &Cluster, command: &Command) -> Option<Dry
         } => named("replace the old instances of", "filler", filler(id)?),
         Command::RemoveQueue(name) => named("remove", "queue", name),
         Command::Team(rowen_state::scheduler::teams::TeamCommand::Remove(name)) => {
-            named("remove", "team", name)
+            let has_queue = rowen_state::scheduler::teams::own_queue(view, name).is_some();
+            named(if has_queue { "remove the queue and the" } else { "remove" }, "team", name)
         }
         Command::CancelReservation(name) => named("cancel", "reservation", name),
         Command::RemoveSecret(name) => named("remove", "secret", name),
