@@ -15,9 +15,13 @@ URL = "https://replica.rowen:7077"
 
 def login(user: str, script: str, succeeds: bool = True) -> str:
     """Runs a script as a user of the login node, who has no variable or file of Rowen's. Returns all output."""
-    become = f"setpriv --reuid {user} --regid 65534 --init-groups env -i PATH=/run/shared/bin:/usr/local/sbin:/usr/bin:/bin"
+    become = (
+        f"setpriv --reuid {user} --regid 65534 --init-groups env -i PATH=/run/shared/bin:/usr/local/sbin:/usr/bin:/bin"
+    )
     command = ["ssh", "login1", f"cd /run/shared/{user} && {become} HOME=/run/shared/{user} bash -e"]
-    done = subprocess.run(command, input=script, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=120)
+    done = subprocess.run(
+        command, input=script, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=120
+    )
     check((done.returncode == 0) == succeeds, f"`{script}` of {user} exited with {done.returncode}: {done.stdout}")
     return done.stdout
 
@@ -38,7 +42,9 @@ def charged(job: str) -> tuple[str, str]:
 
 def add_accounts() -> None:
     for name, uid in USERS.items():
-        shell(f"echo {name}:x:{uid}:65534::/run/shared/{name}:/bin/sh >>/etc/passwd; install -d -o {uid} /run/shared/{name}")
+        shell(
+            f"echo {name}:x:{uid}:65534::/run/shared/{name}:/bin/sh >>/etc/passwd; install -d -o {uid} /run/shared/{name}"
+        )
     shell("mkdir /run/shared/bin && ln -s /usr/local/sbin/rowen /run/shared/bin/sbatch")
 
 
@@ -131,7 +137,7 @@ def check_nodes_cannot_vouch(cluster: Cluster) -> None:
     """A leased node has the same certificate as any other."""
     tls, curl = cluster["n1"].files / "lib/rowen-agent/tls", CURL.format(cluster.leader())
     call = f"{curl} --http2 --cert {tls}/tls.crt --key {tls}/tls.key -H content-type:application/grpc --data-binary @-"
-    for rpc, headers in [("TeamsService/IntroduceUser", ""), ("JobService/ListJobs", "-H rowen-user:ann")]:
+    for rpc, headers, code in [("TeamsService/IntroduceUser", "", 7), ("JobService/ListJobs", "-H rowen-user:ann", 16)]:
         # The replica resets the stream after its refusal, which curl reports as an error.
         said = shell(f"{call} {headers} --verbose {URL}/rowen.v1.{rpc} 2>&1 || true", "")
-        check("grpc-status: 7" in said, f"an agent may call {rpc}: {said}")
+        check(f"grpc-status: {code}" in said, f"an agent may call {rpc}: {said}")

@@ -19,6 +19,7 @@ DIFFERENCES = {
     "no-time-limit": "Rowen rejects a job with GPUs and without a time limit under a budget.",
     "both-apply": "The limits of a team and a queue both apply. In Slurm, a partition's QOS replaces an account's limit.",
     "teams-below": "A user's limits in a team also count that user's jobs in the teams below it.",
+    "qos-reason": "A default QOS's limit on GPUs becomes the team's, so the job waits with an account's reason.",
     "label": "Rowen accepts an account that does not exist as a label, and charges the user's default team.",
     "largest-size": "Rowen rejects a range of nodes whose maximum is over the limit. Slurm starts the job on fewer.",
     "extension": "Rowen rejects an extension that exceeds the budget. Slurm does not check an operator's extension.",
@@ -560,7 +561,7 @@ ann sbatch a -G1 -p p-@ -> running
 bob sbatch b -G1 -p p-@ -> running | AssocGrpJobsLimit | both-apply
 
 == two-over-partition-qos
-set partition p-@ QOS=@
+set partition p-@ QOS=@ AllowAccounts=@_x,@_y
 set qos @ MaxJobsPerUser=1
 set qos @-high MaxJobsPerUser=2 Flags=OverPartQOS
 set account @_x QOS=@-high DefaultQOS=@-high
@@ -619,7 +620,7 @@ set qos @ MaxTRESPerUser=gres/gpu=1
 set account @ QOS=@ DefaultQOS=@
 set user bob @_x QOS=normal,@
 bob:@_x sbatch a -G1 -p p-@ -> running
-bob:@_x sbatch b -G1 -p q-@ -> QOSMaxGRESPerUser/user-limit
+bob:@_x sbatch b -G1 -p q-@ -> QOSMaxGRESPerUser | AssocGrpGRES | qos-reason
 
 == nested-raised
 set account @ GrpJobs=1

@@ -114,8 +114,8 @@ fn a_member_is_always_charged_and_nobody_else_is() {
         field: team: ann is not a member of team vision; choose a team from `rowen team list --mine`, or ask the team's lead or an operator to add you
         field: team: there is no team absent; run `rowen team list` to list the teams
         field: team: eve is not a member of team nlp; choose a team from `rowen team list --mine`, or ask the team's lead or an operator to add you
-        field: queue: queue nlp does not accept this job of eve; use another queue or team, or ask an operator to change the queue's --members
-        field: queue: queue nlp does not accept this job of bob; use another queue or team, or ask an operator to change the queue's --members"#]].assert_eq(&cases.map(|(user, spec)| charged(&mut world, user, spec)).join("\n"));
+        field: queue: queue nlp does not accept the jobs of eve in team default; use another queue, submit a new job with another --team, or ask an operator to change the queue's --members
+        field: queue: queue nlp does not accept the jobs of bob in team vision; use another queue, submit a new job with another --team, or ask an operator to change the queue's --members"#]].assert_eq(&cases.map(|(user, spec)| charged(&mut world, user, spec)).join("\n"));
 }
 
 #[test]

@@ -516,7 +516,7 @@ class Api:
         Result: account, array, attempt, attempt_limit_ms, bound_unix_ms, cache_warnings, checkpoint_unix_ms,
           ended_unix_ms, events, exit_code, failures, goodput, gpu_ms, gpus, held_unix_ms, id, nodes, person,
           queued_unix_ms, reason, replica_of, replicas, running_unix_ms, spare_nodes, spec, state, steps,
-          submitted_unix_ms, task_of, tasks, tolerance_ms, usage, user, why.
+          submitted_unix_ms, task_of, tasks, tenant_job, tolerance_ms, usage, user, why.
         """
         return self._http.pages(path("history"), "", query)
 
@@ -569,7 +569,7 @@ class Api:
         Result: account, array, attempt, attempt_limit_ms, bound_unix_ms, cache_warnings, checkpoint_unix_ms,
           ended_unix_ms, events, exit_code, failures, goodput, gpu_ms, gpus, held_unix_ms, id, nodes, person,
           queued_unix_ms, reason, replica_of, replicas, running_unix_ms, spare_nodes, spec, state, steps,
-          submitted_unix_ms, task_of, tasks, tolerance_ms, usage, user, why.
+          submitted_unix_ms, task_of, tasks, tenant_job, tolerance_ms, usage, user, why.
         """
         return self._http.pages(path("jobs"), "jobs", query)
 
@@ -581,7 +581,7 @@ class Api:
         Body: after, any_site, array, begin, below_min, cache, checkpoint_interval, checkpoint_on_notice,
           checkpoint_resets_restarts, command, container, env, error, failure_notice, grow_after, hold, keep_waiting,
           kind, min_workers, move_after, name, nodes, notice, on_time_limit, output, preemptible, priority,
-          processes_per_worker, progress, queue, ranks, resources, restarts, roles, share_logs, signal, tenant,
+          processes_per_worker, progress, queue, ranks, resources, restarts, roles, share_logs, signal, team, tenant,
           time_limit, tolerance, topology, until, workers, working_dir.
         Query: batch.
         Result: id, index, reason, state.
@@ -594,7 +594,7 @@ class Api:
         Result: account, array, attempt, attempt_limit_ms, bound_unix_ms, cache_warnings, checkpoint_unix_ms,
           ended_unix_ms, events, exit_code, failures, goodput, gpu_ms, gpus, held_unix_ms, id, nodes, person,
           queued_unix_ms, reason, replica_of, replicas, running_unix_ms, spare_nodes, spec, state, steps,
-          submitted_unix_ms, task_of, tasks, tolerance_ms, usage, user, why.
+          submitted_unix_ms, task_of, tasks, tenant_job, tolerance_ms, usage, user, why.
         """
         return cast(t.JobView, self._http.get(path("jobs", job), {}))
 
@@ -706,7 +706,7 @@ class Api:
         Result: account, array, attempt, attempt_limit_ms, bound_unix_ms, cache_warnings, checkpoint_unix_ms,
           ended_unix_ms, events, exit_code, failures, goodput, gpu_ms, gpus, held_unix_ms, id, nodes, person,
           queued_unix_ms, reason, replica_of, replicas, running_unix_ms, spare_nodes, spec, state, steps,
-          submitted_unix_ms, task_of, tasks, tolerance_ms, usage, user, why.
+          submitted_unix_ms, task_of, tasks, tenant_job, tolerance_ms, usage, user, why.
         """
         return self._http.stream(path("jobs", job, "watch"), {})
 
@@ -914,7 +914,7 @@ class Api:
         """List the limits on jobs and GPU-hours, and what is left of them.
 
         Query: mine, queue, user.
-        Result: index, limits.
+        Result: index, limits, team_limits.
         """
         return cast(t.LimitListView, self._http.get(path("limits"), query))
 
@@ -1221,7 +1221,7 @@ class Api:
         Body: after, any_site, array, begin, below_min, cache, checkpoint_interval, checkpoint_on_notice,
           checkpoint_resets_restarts, command, container, env, error, failure_notice, grow_after, hold, keep_waiting,
           kind, min_workers, move_after, name, nodes, notice, on_time_limit, output, preemptible, priority,
-          processes_per_worker, progress, queue, ranks, resources, restarts, roles, share_logs, signal, tenant,
+          processes_per_worker, progress, queue, ranks, resources, restarts, roles, share_logs, signal, team, tenant,
           time_limit, tolerance, topology, until, workers, working_dir.
         Query: batch.
         Result: fits_by_eviction, fits_now, index, leases, planned_start_unix_ms, preempted_unix_ms, reason, span,
@@ -1283,8 +1283,8 @@ class Api:
 
         Query: cursor, limit.
         Result: by_model, cells, effective_policy, extra_gpus, forbids_tolerance, guarantee_gpus, guaranteed_shapes,
-          jobs_queued, jobs_running, lend_gpus, limit_gpus, limits, max_priority, max_tolerance_ms, min_run_ms, name,
-          nodes, order, over, parent, policy, preempts, replica_value_micros, spent_gpu_ms, tenant, used_by_model,
+          jobs_queued, jobs_running, lend_gpus, limit_gpus, limits, max_priority, max_tolerance_ms, members, min_run_ms,
+          name, nodes, order, over, parent, policy, preempts, replica_value_micros, spent_gpu_ms, tenant, used_by_model,
           used_gpus, user_limit_gpus, users, weight.
         """
         return self._http.pages(path("queues"), "queues", query)
@@ -1304,8 +1304,8 @@ class Api:
         """Show a queue.
 
         Result: by_model, cells, effective_policy, extra_gpus, forbids_tolerance, guarantee_gpus, guaranteed_shapes,
-          jobs_queued, jobs_running, lend_gpus, limit_gpus, limits, max_priority, max_tolerance_ms, min_run_ms, name,
-          nodes, order, over, parent, policy, preempts, replica_value_micros, spent_gpu_ms, tenant, used_by_model,
+          jobs_queued, jobs_running, lend_gpus, limit_gpus, limits, max_priority, max_tolerance_ms, members, min_run_ms,
+          name, nodes, order, over, parent, policy, preempts, replica_value_micros, spent_gpu_ms, tenant, used_by_model,
           used_gpus, user_limit_gpus, users, weight.
         """
         return cast(t.QueueView, self._http.get(path("queues", name), {}))
@@ -1318,9 +1318,9 @@ class Api:
         Body: allow_accounts, budget, by_model, checkpoint_on_notice_gpus, default_cpus_per_gpu, default_mem_per_cpu,
           default_mem_per_gpu, default_mem_per_node, default_time, deny_accounts, for_user, guarantee_gpus,
           guaranteed_shapes, idle_stop, idle_warn, lend_gpus, limit_gpus, max_job_gpus, max_job_nodes, max_priority,
-          max_running, max_submitted, max_time, max_tolerance, min_run, nodes, order, over_budget, parent, preempts,
-          replica_value, tenant, user_budget, user_limit_gpus, user_limits, user_max_running, user_max_submitted,
-          weight.
+          max_running, max_submitted, max_time, max_tolerance, members, min_run, nodes, order, over_budget, parent,
+          preempts, replica_value, tenant, user_budget, user_limit_gpus, user_limits, user_max_running,
+          user_max_submitted, weight.
         Result: index, queue.
         """
         return cast(t.QueueChangedView, self._http.write(
@@ -1340,7 +1340,7 @@ class Api:
     def get_report(self, **query: Unpack[t.GetReportQuery]) -> t.ReportView:
         """Report usage, waiting time and goodput.
 
-        Query: by, from, month, queue, tenant, to, user.
+        Query: by, from, month, queue, team, tenant, to, user.
         Result: rows, total.
         """
         return cast(t.ReportView, self._http.get(path("report"), query))
@@ -1395,6 +1395,74 @@ class Api:
           wal_syncs.
         """
         return cast(t.StatusView, self._http.get(path("status"), {}))
+
+    def list_teams(self, **query: Unpack[t.ListTeamsQuery]) -> list[t.TeamView]:
+        """List teams.
+
+        Query: mine, user, cursor, limit.
+        Result: guarantee_gpus, is_default, is_member, jobs_queued, jobs_running, leads, limit_gpus, limits,
+          may_change_members, members, model_limits, name, parent, queue, spent_gpu_ms, usage, used_gpus,
+          user_limit_gpus, users, weight.
+        """
+        return self._http.pages(path("teams"), "teams", query)
+
+    def remove_team(
+        self, name: Id, body: t.EmptyInput | File | None = None, *, idempotency_key: Key = None
+    ) -> t.TeamChangedView:
+        """Remove a team that has no jobs, and its own queue.
+
+        Result: index, name, warnings.
+        """
+        return cast(t.TeamChangedView, self._http.write(
+            "DELETE", path("teams", name), body_of(body), idempotency_key, {}
+        ))
+
+    def get_team(self, name: Id) -> t.TeamView:
+        """Show a team.
+
+        Result: guarantee_gpus, is_default, is_member, jobs_queued, jobs_running, leads, limit_gpus, limits,
+          may_change_members, members, model_limits, name, parent, queue, spent_gpu_ms, usage, used_gpus,
+          user_limit_gpus, users, weight.
+        """
+        return cast(t.TeamView, self._http.get(path("teams", name), {}))
+
+    def set_team(
+        self, name: Id, body: t.TeamRequest | File | None = None, *, idempotency_key: Key = None
+    ) -> t.TeamChangedView:
+        """Create a team, or change its settings.
+
+        Body: budget, for_user, guarantee_gpus, leads, limit_gpus, max_job_gpus, max_job_nodes, max_running,
+          max_submitted, members, model, over_budget, parent, queue, replace_tenant, user_budget, user_limit_gpus,
+          user_limits, user_max_running, user_max_submitted, weight.
+        Result: index, name, warnings.
+        """
+        return cast(t.TeamChangedView, self._http.write(
+            "PATCH", path("teams", name), body_of(body), idempotency_key, {}
+        ))
+
+    def change_team_members(
+        self, name: Id, body: t.TeamMembersRequest | File | None = None, *, idempotency_key: Key = None
+    ) -> t.TeamChangedView:
+        """Add and remove members of a team.
+
+        Body: add, remove.
+        Result: index, name, warnings.
+        """
+        return cast(t.TeamChangedView, self._http.write(
+            "POST", path("teams", name, "members"), body_of(body), idempotency_key, {}
+        ))
+
+    def use_team(
+        self, name: Id, body: t.UseTeamRequest | File | None = None, *, idempotency_key: Key = None
+    ) -> t.TeamChangedView:
+        """Make a team the default team of a member.
+
+        Body: user.
+        Result: index, name, warnings.
+        """
+        return cast(t.TeamChangedView, self._http.write(
+            "POST", path("teams", name, "use"), body_of(body), idempotency_key, {}
+        ))
 
     def list_tokens(self) -> list[t.Token]:
         """List access tokens and invitations.
@@ -1461,7 +1529,7 @@ class Api:
     def get_identity(self) -> t.WhoAmIResponse:
         """Show your identity and permissions.
 
-        Result: from, name, rights, tenant, user.
+        Result: expires_unix_ms, from, member, name, rights, teams, tenant, user.
         """
         return cast(t.WhoAmIResponse, self._http.get(path("whoami"), {}))
 
@@ -1602,6 +1670,12 @@ class AsyncApi:
         self.remove_secret = awaitable(api.remove_secret)
         self.set_secret = awaitable(api.set_secret)
         self.get_status = awaitable(api.get_status)
+        self.list_teams = awaitable(api.list_teams)
+        self.remove_team = awaitable(api.remove_team)
+        self.get_team = awaitable(api.get_team)
+        self.set_team = awaitable(api.set_team)
+        self.change_team_members = awaitable(api.change_team_members)
+        self.use_team = awaitable(api.use_team)
         self.list_tokens = awaitable(api.list_tokens)
         self.create_token = awaitable(api.create_token)
         self.remove_token = awaitable(api.remove_token)

@@ -1258,6 +1258,7 @@ _GetReportQueryOptional = TypedDict("_GetReportQueryOptional", {
     "from": 'Text | Sequence[Text] | None',
     "month": 'Text | Sequence[Text] | None',
     "queue": 'Text | Sequence[Text] | None',
+    "team": 'Text | Sequence[Text] | None',
     "tenant": 'Text | Sequence[Text] | None',
     "to": 'Text | Sequence[Text] | None',
     "user": 'Text | Sequence[Text] | None',
@@ -1267,10 +1268,12 @@ _GetReportQueryOptional = TypedDict("_GetReportQueryOptional", {
 class GetReportQuery(_GetReportQueryOptional, total=False):
     """The query of `get_report`.
 
-    by: Comma-separated columns to group by: `month`, `tenant`, `user` or `queue`. The default is `month,user,queue`.
+    by: Comma-separated columns to group by: `month`, `tenant`, `team`, `user` or `queue`. The default is
+      `month,user,queue`.
     from: The first month, as `YYYY-MM` in UTC or `now`. The default is the oldest month.
     month: Include only this month, unless `from` or `to` is set.
     queue: Include only this queue's jobs.
+    team: Include only the jobs of this team, and of the teams below it.
     tenant: Include only this tenant's jobs.
     to: The last month. The default is the current month.
     user: Include only this user's jobs.
@@ -2109,13 +2112,14 @@ _JobInputOptional = TypedDict("_JobInputOptional", {
     "priority": 'int',
     "processes_per_worker": 'int',
     "progress": 'ProgressInput | None',
-    "queue": 'Text',
+    "queue": 'Text | None',
     "ranks": 'bool',
     "resources": 'ResourcesInput',
     "restarts": 'int',
     "roles": 'Sequence[RoleInput]',
     "share_logs": 'bool',
     "signal": 'Text | None',
+    "team": 'Text | None',
     "tenant": 'Text',
     "time_limit": 'Text | None',
     "tolerance": 'Text | None',
@@ -2174,7 +2178,7 @@ class JobInput(_JobInputOptional):
     priority: Priority from 0 to 1000. Higher priorities are scheduled first.
     processes_per_worker: Number of processes per worker. WORLD_SIZE is `workers` multiplied by this number.
     progress: Restart the job if it stops making progress. By default, a job is never treated as hung.
-    queue: Queue to submit to.
+    queue: Queue to submit to. By default, it is the team's queue, or else `default`.
     ranks: Set RANK, WORLD_SIZE and related variables even for a single process with several GPUs. Most frameworks then
       assume that they run as one of several processes.
     resources: Resources for each worker.
@@ -2183,6 +2187,7 @@ class JobInput(_JobInputOptional):
     share_logs: Let everybody who can view the job read its logs. By default, only you and operators can.
     signal: Signal to send before the time limit so that the command can save its work, for example `USR1@120s`. Use
       `children:USR1@120s` to send it to the command's child processes.
+    team: Team that the job is charged to. By default, it is your default team.
     tenant: Tenant that the job is billed to.
     time_limit: Maximum run time. Default: no limit.
     tolerance: How long the tasks keep running on a node that is cut off, in addition to the heartbeat timeout. A
@@ -2285,6 +2290,7 @@ _JobSpecViewOptional = TypedDict("_JobSpecViewOptional", {
     "shape": 'ShapeView',
     "share_logs": 'bool',
     "signal": 'str | None',
+    "team": 'str',
     "tolerance_ms": 'int',
 }, total=False)
 
@@ -2344,6 +2350,7 @@ class JobSpecView(_JobSpecViewOptional):
     share_logs: Whether everybody who can view the job can read its logs. Omitted if false.
     signal: The signal that is sent before the time limit, for example `SIGUSR1@2m`. The prefix `children:` sends it to
       the command's child processes instead.
+    team: The team that is charged. Omitted for a job without one.
     tenant: The tenant that the job belongs to.
     time_limit_ms: The time limit. Null if there is none.
     tolerance_ms: How long the tasks keep running on a node whose heartbeat timeout has expired. Omitted if the job sets
@@ -2382,6 +2389,7 @@ _JobViewOptional = TypedDict("_JobViewOptional", {
     "spare_nodes": 'list[str]',
     "steps": 'list[StepView]',
     "task_of": 'TaskOfView',
+    "tenant_job": 'str',
     "tolerance_ms": 'int',
     "usage": 'UsageView',
 }, total=False)
@@ -2390,7 +2398,7 @@ _JobViewOptional = TypedDict("_JobViewOptional", {
 class JobView(_JobViewOptional):
     """A job: its specification, its state and its current attempt.
 
-    account: A tenant that the submitter named but does not belong to. It is only an accounting label.
+    account: A tenant that the submitter named but does not belong to. It is an accounting label, or the job's team.
     array: The number of array tasks in each state. Present only for a job array.
     attempt: The number of times that the job has been started.
     attempt_limit_ms: The time limit of the latest attempt, if a budget has shortened it. Omitted otherwise.
@@ -2420,6 +2428,8 @@ class JobView(_JobViewOptional):
     submitted_unix_ms: When the job was accepted.
     task_of: The job array that this job belongs to. Present only for an array task.
     tasks: The tasks of the current attempt, ordered by rank.
+    tenant_job: `TENANT/NUMBER`: how the job's tenant names it. Omitted for that tenant itself, and for a job without
+      one.
     tolerance_ms: The tolerance of the current attempt, after the cluster's default and the queue's limit. Omitted if
       there is none.
     usage: The measured resource usage of all workers and attempts. Omitted if it is not available.
@@ -2456,7 +2466,7 @@ class JoinToken(TypedDict):
     joins: The number of machines that have joined with the token.
     rejoin: Whether machines can take over the names of nodes that are down.
     replaces: The node whose machine the token replaces. Empty for a token that admits new machines.
-    role: `node`, `guest` or `replica`.
+    role: `node`, `guest`, `login` or `replica`.
     """
 
     expires_unix_ms: int
@@ -2488,7 +2498,7 @@ class JoinTokenRequest(TypedDict, total=False):
     name: Name of the token in lists and in the audit log [default: a random name]
     rejoin: Also admit diskless and reimaged machines, which take over the name of a node that is down.
     replace: Admit only one machine, which takes over this node's name and revokes its earlier certificates.
-    role: Kind of machine to admit; a replica token gives full control of the cluster.
+    role: Kind of machine to admit; a login token works once, and a replica token gives full control of the cluster.
     valid_for: Validity period, at most one year [default: 24h for nodes, 1h for replicas]
     """
 
@@ -2794,15 +2804,22 @@ class LimitListView(TypedDict):
 
     index: The Raft log index of the state that was read.
     limits: For each queue, the row for all users together, and then one for each user.
+    team_limits: The same rows for teams, whose limits apply in every queue.
     """
 
     index: int
     limits: list[LimitUsageView]
+    team_limits: list[LimitUsageView]
 
 
-class LimitUsageView(TypedDict):
-    """The limits of one user in a queue, or of all users together. A limit is null if there is none. The usage is null
-      if it includes other tenants than the caller's.
+_LimitUsageViewOptional = TypedDict("_LimitUsageViewOptional", {
+    "team": 'str',
+}, total=False)
+
+
+class LimitUsageView(_LimitUsageViewOptional):
+    """The limits of one user in a queue or a team, or of all users together. A limit is null if there is none. The
+      usage is null if it includes other tenants than the caller's.
 
     budget: The GPU-hour budget.
     gpus: The GPUs in use.
@@ -2811,9 +2828,10 @@ class LimitUsageView(TypedDict):
     max_job_nodes: The most nodes of one job.
     max_running: The most running jobs.
     max_submitted: The most unfinished jobs.
-    queue: The queue that has the limits.
+    queue: The queue that has the limits. Empty for a team's.
     running: The running jobs. They are counted only in queues with limits on jobs or GPU-hours.
     submitted: The unfinished jobs, counted like `running`.
+    team: The team that has the limits. Omitted for a queue's.
     user: The user. Null for all users together.
     """
 
@@ -2932,7 +2950,7 @@ class ListFinishedJobsQuery(TypedDict, total=False):
     since: Select only jobs that finished within this period. The default is `1d`.
     state: Select only jobs in these comma-separated states, for example `queued,holding`.
     tasks: List each array task separately.
-    tenant: Select only this tenant's jobs.
+    tenant: Select only the jobs of this tenant or team. The parameter can also be called `team`.
     user: Select only this user's jobs.
     cursor: Where to continue: the cursor from the previous response.
     limit: The maximum number of items in the response.
@@ -2968,7 +2986,7 @@ class ListJobsQuery(TypedDict, total=False):
     queue: Select only jobs in this queue.
     state: Select only jobs in these comma-separated states, for example `queued,holding`.
     tasks: List each array task separately.
-    tenant: Select only this tenant's jobs.
+    tenant: Select only the jobs of this tenant or team. The parameter can also be called `team`.
     user: Select only this user's jobs.
     cursor: Where to continue: the cursor from the previous response.
     limit: The maximum number of items in the response.
@@ -3116,6 +3134,21 @@ class ListReservationsQuery(TypedDict, total=False):
     limit: The maximum number of items in the response.
     """
 
+    cursor: Text | Sequence[Text] | None
+    limit: int | None
+
+
+class ListTeamsQuery(TypedDict, total=False):
+    """The query of `list_teams`.
+
+    mine: Only the caller's teams.
+    user: Only this user's teams.
+    cursor: Where to continue: the cursor from the previous response.
+    limit: The maximum number of items in the response.
+    """
+
+    mine: bool | None
+    user: Text | Sequence[Text] | None
     cursor: Text | Sequence[Text] | None
     limit: int | None
 
@@ -4185,8 +4218,8 @@ class QueuePolicyView(TypedDict):
 class QueueRequest(TypedDict, total=False):
     """Settings of a queue. Omitted settings keep their values. In JSON, write null for `none`.
 
-    allow_accounts: Accept only the jobs of these tenants, or `all` [default: all] The list replaces the previous one.
-      Jobs without a tenant have the account `default`.
+    allow_accounts: Accept only the jobs of these teams and tenants, or `all` [default: all] The list replaces the
+      previous one. A team includes the teams below it. Jobs without a tenant also have the account `default`.
     budget: GPU-hours for all users together, such as 5000/month, or `none` [default: none] The period is `month`,
       `quarter` or `total`. By default, it stays as it is, or is `total` for a new budget. Jobs with GPUs then need a
       time limit.
@@ -4201,11 +4234,11 @@ class QueueRequest(TypedDict, total=False):
     default_mem_per_node: Memory per worker for a job that requests none, unless the default per GPU applies [default:
       none]
     default_time: Time limit of a job that has none, or `none` [default: the maximum time]
-    deny_accounts: Reject the jobs with these tenants or accounting labels, or `none` [default: none] The list replaces
-      the previous one.
+    deny_accounts: Reject the jobs with these teams, tenants or accounting labels, or `none` [default: none] The list
+      replaces the previous one.
     for_user: Other limits for one user, for example alice:gpus=4,budget=500/month (repeatable). The limits are `gpus`,
       `running`, `submitted`, `job-gpus`, `job-nodes` and `budget`. The value `none` exempts the user, and `default`
-      restores the queue's limit. Use USER:default to restore all. USER is a name in any tenant, TENANT/NAME, or
+      restores the limit for each user. Use USER:default to restore all. USER is a name in any tenant, TENANT/NAME, or
       TENANT/* for each user of a tenant.
     guarantee_gpus: Number of GPUs guaranteed to the queue's jobs [default: 0]
     guaranteed_shapes: Whole topology domains guaranteed to the queue's jobs, or `none` [default: none] For example:
@@ -4226,6 +4259,8 @@ class QueueRequest(TypedDict, total=False):
     max_tolerance: Longest `--tolerance` that a job may have; the cluster's default tolerance replaces the default
       [default: 0s] A value, even 0s, also caps the cluster's default tolerance. Use `none` to remove the value. A
       tolerance delays the release of a job's GPUs on an unreachable node, and therefore other queues' guarantees.
+    members: Accept only the jobs of these users, groups and teams, or `all` [default: all] For example,
+      ann,@staff,team:nlp. The list replaces the previous one, and also applies to the queues below.
     min_run: Minimum time that a job runs before another job may preempt it [default: 0s]
     nodes: Run the queue's jobs only on nodes with these labels, or `none` for all nodes [default: none] For example,
       site=fra matches one value, zone=a|b matches either value, and ssd matches any value.
@@ -4274,6 +4309,7 @@ class QueueRequest(TypedDict, total=False):
     max_submitted: int | None
     max_time: Text | None
     max_tolerance: Text | None
+    members: Sequence[Text] | None
     min_run: Text | None
     nodes: Sequence[Text] | None
     order: Text | None
@@ -4326,6 +4362,8 @@ class QueueView(_QueueViewOptional):
     max_priority: The highest priority that users may give their jobs. Null if there is no limit.
     max_tolerance_ms: The longest tolerance that a job may have. If 0, the cluster's default tolerance is the limit,
       unless `forbids_tolerance` is set.
+    members: The only users, groups (`@NAME`) and teams (`team:NAME`) whose jobs it accepts. If empty, it accepts
+      everybody's.
     min_run_ms: How long a job runs before another job may preempt it.
     name: The queue's name.
     nodes: Label rules that select the nodes for the queue's jobs, for example `site=fra`.
@@ -4358,6 +4396,7 @@ class QueueView(_QueueViewOptional):
     limits: QueueLimitsView
     max_priority: int | None
     max_tolerance_ms: int
+    members: list[str]
     min_run_ms: int
     name: str
     nodes: list[str]
@@ -4696,7 +4735,12 @@ class ReplicaView(TypedDict):
     sync_us: int | None
 
 
-class ReportRowView(TypedDict):
+_ReportRowViewOptional = TypedDict("_ReportRowViewOptional", {
+    "team": 'str',
+}, total=False)
+
+
+class ReportRowView(_ReportRowViewOptional):
     """One group of jobs. A name is null unless the report is grouped by it.
 
     by_job: Interruptions by a job's own failures, growth, time limit and requeues.
@@ -4714,6 +4758,7 @@ class ReportRowView(TypedDict):
     queue: The queue, without its child queues.
     started_jobs: The number of jobs and array tasks that started their first attempt.
     starting_gpu_ms: From the allocation of the GPUs until all tasks were running.
+    team: The team, without the teams below it. Omitted unless the report is grouped by team.
     tenant: The tenant or accounting label. It is also set if the report is grouped by user.
     user: The user.
     waiting_gpu_ms: From then until the next attempt, and the time of the workers that a shrunken job lacks.
@@ -4742,7 +4787,7 @@ class ReportRowView(TypedDict):
 class ReportView(TypedDict):
     """The usage, waiting time and goodput of jobs with GPUs.
 
-    rows: One row for each group, ordered by month, tenant, user and queue.
+    rows: One row for each group, ordered by month, tenant, team, user and queue.
     total: The sum of all rows.
     """
 
@@ -5647,6 +5692,138 @@ class TaskView(_TaskViewOptional):
     rank: int
 
 
+class TeamChangedView(TypedDict):
+    """A team that was created, changed or removed.
+
+    index: The Raft log index of the change.
+    name: The team's name.
+    warnings: Consequences that the caller may not expect.
+    """
+
+    index: int
+    name: str
+    warnings: list[str]
+
+
+class TeamMembersRequest(TypedDict, total=False):
+    """Changes of a team's members, which are users, or groups as `@NAME`. A lead can name only users.
+
+    add: The members to add.
+    remove: The members to remove. Their existing jobs stay charged to the team.
+    """
+
+    add: Sequence[Text]
+    remove: Sequence[Text]
+
+
+class TeamRequest(TypedDict, total=False):
+    """Settings of a team. Omitted settings keep their values. In JSON, write null for `none`.
+
+    budget: GPU-hours for all users together, such as 5000/month, or `none` [default: none] The period is `month`,
+      `quarter` or `total`. By default, it stays as it is, or is `total` for a new budget. Jobs with GPUs then need a
+      time limit.
+    for_user: Other limits for one user, for example alice:gpus=4,budget=500/month (repeatable). The limits are `gpus`,
+      `running`, `submitted`, `job-gpus`, `job-nodes` and `budget`. The value `none` exempts the user, and `default`
+      restores the limit for each user. Use USER:default to restore all. USER is a name in any tenant, TENANT/NAME, or
+      TENANT/* for each user of a tenant.
+    guarantee_gpus: Number of GPUs guaranteed to the team's own queue, which this creates [default: 0] The queue has the
+      team's name, accepts only the team's jobs, and becomes their default queue.
+    leads: Users who can add and remove users, and cancel or reprioritize the team's jobs, or `none` [default: none]
+      They also become members. The list replaces the previous one.
+    limit_gpus: Maximum number of GPUs that the team's jobs may use in all queues together, or `none` [default: none]
+    max_job_gpus: Maximum number of GPUs of one job, or `none` [default: none]
+    max_job_nodes: Maximum number of nodes of one job, or `none` [default: none] Each worker counts as a node, unless
+      the job requires all workers to be on one node.
+    max_running: Maximum number of running jobs of all users together, or `none` [default: none]
+    max_submitted: Maximum number of waiting and running jobs of all users together, or `none` [default: none] Each task
+      of an array counts as a job.
+    members: Users and groups, for example ann,bob,@nlp, or `none` [default: none] A group is a Unix group or a group of
+      the sign-in provider. The list replaces the previous one.
+    model: The same limit for one GPU model, for example H100=64 or H100=none (repeatable).
+    over_budget: Whether a job over one of these budgets waits, or borrows idle GPUs until it is preempted [default:
+      wait]
+    parent: Parent team, whose limits also apply, or `none` [default: none]
+    queue: Queue of the team's jobs that name none, or `none` [default: its own queue, the parent's, or `default`]
+    replace_tenant: Allow the name of a tenant, whose Unix accounts then belong to colleagues. The tenant's tokens keep
+      working as before, outside the team, until you remove them.
+    user_budget: GPU-hours for each user, such as 500/month, or `none` [default: none]
+    user_limit_gpus: Maximum number of GPUs per user in this team, or `none` [default: none]
+    user_limits: The users with their own limits, each as in `for_user`. The list replaces the previous one.
+    user_max_running: Maximum number of running jobs per user, or `none` [default: none]
+    user_max_submitted: Maximum number of waiting and running jobs per user, or `none` [default: none]
+    weight: Fair-share weight among the teams that have the same parent [default: 1]
+    """
+
+    budget: Text | None
+    for_user: Sequence[Text] | None
+    guarantee_gpus: int | None
+    leads: Sequence[Text] | None
+    limit_gpus: int | None
+    max_job_gpus: int | None
+    max_job_nodes: int | None
+    max_running: int | None
+    max_submitted: int | None
+    members: Sequence[Text] | None
+    model: Sequence[Text] | None
+    over_budget: Text | None
+    parent: Text | None
+    queue: Text | None
+    replace_tenant: bool
+    user_budget: Text | None
+    user_limit_gpus: int | None
+    user_limits: Sequence[Text] | None
+    user_max_running: int | None
+    user_max_submitted: int | None
+    weight: int | None
+
+
+class TeamView(TypedDict):
+    """A team. Its limits and GPU usage include the teams below it.
+
+    guarantee_gpus: The guarantee of the team's own queue.
+    is_default: Whether it is that user's default team.
+    is_member: Whether the selected user, or else the caller, is a member.
+    jobs_queued: The number of its own queued jobs.
+    jobs_running: The number of its own running jobs.
+    leads: The members who can add and remove users, and cancel or reprioritize the team's jobs.
+    limit_gpus: The most GPUs in use.
+    limits: The limits on the number, size and GPU-hours of its jobs.
+    may_change_members: Whether the caller can add and remove members.
+    members: Its users, and its groups as `@NAME`.
+    model_limits: The most GPUs in use, by GPU model.
+    name: The team's name.
+    parent: The team above it.
+    queue: The queue of its jobs that name none. If null, the parent's applies, or else `default`.
+    spent_gpu_ms: The GPU time used, decayed by the fair share half-life.
+    usage: What is left of the limits that all members share. Null if there are none.
+    used_gpus: The GPUs in use.
+    user_limit_gpus: The most GPUs of one user.
+    users: The users who have GPUs now or had them recently.
+    weight: Its fair-share weight among the teams with the same parent.
+    """
+
+    guarantee_gpus: int
+    is_default: bool
+    is_member: bool
+    jobs_queued: int
+    jobs_running: int
+    leads: list[str]
+    limit_gpus: int | None
+    limits: QueueLimitsView
+    may_change_members: bool
+    members: list[str]
+    model_limits: dict[str, int]
+    name: str
+    parent: str | None
+    queue: str | None
+    spent_gpu_ms: int
+    usage: LimitUsageView | None
+    used_gpus: int
+    user_limit_gpus: int | None
+    users: list[QueueUserView]
+    weight: int
+
+
 _TenantUsageViewRequired = TypedDict("_TenantUsageViewRequired", {
     "class": 'str',
     "gpu_model": 'str',
@@ -6033,6 +6210,15 @@ class UsageView(_UsageViewOptional):
     peak_memory_mib: int
 
 
+class UseTeamRequest(TypedDict, total=False):
+    """The member whose default team changes.
+
+    user: The user. The default is the caller, and only an operator can name another.
+    """
+
+    user: Text | None
+
+
 class User(TypedDict):
     """A user name that is bound to an identity at the login provider.
 
@@ -6169,9 +6355,12 @@ class WhatIfView(_WhatIfViewOptional):
 
 
 _WhoAmIResponseRequired = TypedDict("_WhoAmIResponseRequired", {
+    "expires_unix_ms": 'int',
     "from": 'str',
+    "member": 'str',
     "name": 'str',
     "rights": 'list[str]',
+    "teams": 'list[str]',
     "tenant": 'str',
     "user": 'str',
 }, total=True)
@@ -6180,9 +6369,12 @@ _WhoAmIResponseRequired = TypedDict("_WhoAmIResponseRequired", {
 class WhoAmIResponse(_WhoAmIResponseRequired):
     """The caller's identity and permissions.
 
+    expires_unix_ms: When the caller's token expires. It is 0 without a token.
     from: The caller's IP address.
+    member: The name under which a team lists the caller. Empty for a tenant.
     name: The caller's identity, as `ROLE/NAME`.
     rights: The caller's permissions.
+    teams: The teams that the caller's jobs can be charged to, the default one first.
     tenant: The tenant that the caller is restricted to. Empty if the caller is not restricted.
     user: The user who owns the caller's jobs.
     """
@@ -6339,6 +6531,8 @@ if TYPE_CHECKING:
         def __getitem__(self, key: Literal["task_of"]) -> TaskOfView: ...
         @overload
         def __getitem__(self, key: Literal["tasks"]) -> list[TaskView]: ...
+        @overload
+        def __getitem__(self, key: Literal["tenant_job"]) -> str: ...
         @overload
         def __getitem__(self, key: Literal["tolerance_ms"]) -> int: ...
         @overload

@@ -21,7 +21,7 @@ const POLICY: &[(&str, &str)] = &[
     ("admin", "set_log_sharing invite_member set_member rotate_member_token remove_member"),
     ("account admin", "set_privacy"),
     ("viewer submitter auditor billing", "list_teams get_team"),
-    ("submitter buyer", "change_team_members use_team"),
+    ("submitter", "change_team_members use_team"),
     ("", "set_team remove_team"),
     ("payments", "record_payment"),
     ("viewer submitter auditor buyer", "get_job_gpus list_idle_jobs"),

@@ -200,16 +200,20 @@ impl Associations {
             root.map_or_else(|| first.clone(), |root| self.resolved(&root.association, &first));
         queue.limit_each_user(&base);
         let (allowed, partition) = (queue.policy.allow_accounts.clone(), queue.name.clone());
-        for name in self.accounts.keys().filter(|name| {
+        let is_allowed = |name: &&String| {
             allowed.is_empty()
                 || allowed.contains(&site_name(name))
                 || allowed.contains(&super::names::team(name))
-        }) {
-            match self.accounts_as {
-                AccountsAs::Teams => self.except_members(queue, name, &first, findings),
-                AccountsAs::Tenants if name == ROOT => {}
-                AccountsAs::Tenants => {
-                    self.except_tenant(queue, name, Some(&partition), (&first, &base), findings)
+        };
+        let names = Vec::from_iter(self.accounts.keys().filter(is_allowed));
+        match self.accounts_as {
+            AccountsAs::Teams => {
+                names.iter().for_each(|name| self.except_members(queue, name, &first, findings));
+                names.iter().for_each(|name| self.keep_stricter(queue, name, &first, findings));
+            }
+            AccountsAs::Tenants => {
+                for name in names.into_iter().filter(|name| *name != ROOT) {
+                    self.except_tenant(queue, name, Some(&partition), (&first, &base), findings);
                 }
             }
         }
@@ -246,6 +250,29 @@ impl Associations {
                 );
             }
             except(queue, user.name.clone(), limits, findings);
+        }
+    }
+
+    /// Removes the exceptions that another account's `OverPartQOS` has given to this account's users, because they would
+    /// also apply to this account's jobs.
+    fn keep_stricter(
+        &self,
+        queue: &mut SiteQueue,
+        name: &str,
+        first: &LimitSet,
+        findings: &mut Findings,
+    ) {
+        for user in self.accounts[name].users_in(Some(&queue.name), false) {
+            let Some(limits) = queue.limits.users.get_mut(&user.name) else { continue };
+            let (own, count) = (self.of_user(user, first), limits.len());
+            limits.retain(|kind, limit| !first.contains_key(kind) || limit.most <= own[kind].most);
+            if limits.len() < count {
+                let note = "OverPartQOS does not raise the limit of a user who can use the partition with another account";
+                findings.note(&format!("{} in {}", user.name, queue.name), note);
+            }
+            if limits.is_empty() {
+                queue.limits.users.remove(&user.name);
+            }
         }
     }
 

@@ -49,11 +49,11 @@ fn accounts_become_teams() {
     expect![[r#"
         queue gpu --nodes partition.gpu --user-max-running 5
         queue default --parent gpu
-        queue own --members @Lab,@staff --nodes partition.own --allow-accounts bio,science
+        queue own --members @Lab,@staff --nodes partition.own --allow-accounts science
         team root {"root"} {} --limit 100 --for-user root:running=10
         team science {"ann"} {"ann"} --parent root --weight 3 --budget 10 --for-user ann:running=4
         team art {} {} --parent root --model h100_80gb=2 --user-max-running 10
-        team bio {"ann", "bob", "eve"} {} --parent science --max-submitted 20 --user-max-running 6 --for-user bob:gpus=4
+        team bio {"ann", "bob", "eve"} {"ann"} --parent science --max-submitted 20 --user-max-running 6 --for-user bob:gpus=4
         a team's limit for a user also applies in a queue that allows more, unlike in Slurm (science in gpu)
         a user's association with one partition does not keep the user out of the others (bio/eve: gpu)
         a user's limits in a team also count that user's jobs in the teams below it, unlike in Slurm (science/ann)
@@ -106,6 +106,14 @@ fn the_flags_of_a_qos_change_its_meaning() {
         );
         assert!(site.unsupported.concat().contains("part: gres/gpu=25 in percent"));
     }
+    let in_two = site(
+        AccountsAs::Teams,
+        "PartitionName=p QOS=part",
+        &format!("{dump}\nParent - root\nUser - ann"),
+    );
+    assert!(
+        in_two.queues[0].limits.users.is_empty() && in_two.notes.concat().contains("(ann in p)")
+    );
 }
 
 #[test]
