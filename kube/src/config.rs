@@ -137,7 +137,10 @@ impl Rule {
         check_name("tenant", &self.tenant)?;
         if !self.team.is_empty() {
             check_name("team", &self.team)?;
-            ensure!(self.tenant == "default", "team: a tenant's jobs have no team; remove `tenant` or `team`");
+            ensure!(
+                self.tenant == "default",
+                "team: a tenant's jobs have no team; remove `tenant` or `team`"
+            );
         }
         ensure!(!self.queues.is_empty(), "queues: list at least one queue");
         self.queues

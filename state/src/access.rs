@@ -9,7 +9,7 @@ pub(crate) mod tokens;
 
 pub use self::accounts::{AccountClaim, AccountCommand, Accounts};
 pub use self::bindings::Binding;
-pub use self::join::{Admits, Enrollment, JoinToken, Joining, RejoinObstacle};
+pub use self::join::{Admits, Enrollment, JoinToken, Joining, RejoinObstacle, Service};
 pub use self::log_sharing::{LogSharing, ShareLogs};
 pub use self::members::BuyerMember;
 pub use self::tokens::{Access, Role, SecretHash, Token};

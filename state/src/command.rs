@@ -354,8 +354,8 @@ impl Command {
             }
             Command::Pods(PodCommand::Replace(_, spec)) if spec.team.is_some() => Feature::Teams,
             Command::Joining(
-                Joining::LoginNode(..)
-                | Joining::AddToken(_, JoinToken { admits: Admits::LoginNode, .. }),
+                Joining::Service(..)
+                | Joining::AddToken(_, JoinToken { admits: Admits::Service(_), .. }),
             ) => Feature::Teams,
             Command::Trade(trade) if matches!(**trade, Trade::ReplaceSecret(_)) => {
                 Feature::KeyReplacement

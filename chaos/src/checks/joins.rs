@@ -27,7 +27,7 @@ impl World {
             }
             Joining::Node(secret, ..)
             | Joining::Replica(secret, _)
-            | Joining::LoginNode(secret, ..) => secret,
+            | Joining::Service(secret, ..) => secret,
         };
         let now_ms = self.control.core.cluster().now_ms();
         let token = self.tokens.get(secret).filter(|token| now_ms < token.expires_ms).cloned();
@@ -47,7 +47,7 @@ impl World {
         let is_retry = known.is_some_and(|known| known.key == new.key);
         let is_unused = known.is_none() && node.liveness == Liveness::Unknown;
         match &token.admits {
-            Admits::Replicas | Admits::LoginNode => false,
+            Admits::Replicas | Admits::Service(_) => false,
             Admits::Guests => node.is_guest() && (is_retry || node.is_absent()),
             _ if node.is_guest() => false,
             Admits::Replacement(only) if *only != node.name => false,

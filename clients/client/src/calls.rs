@@ -95,6 +95,7 @@ calls! {
         list_join_tokens(ListJoinTokensRequest) -> ListJoinTokensResponse;
         revoke_join_token(RevokeJoinTokenRequest, request) -> RevokeJoinTokenResponse;
         join_node(JoinNodeRequest) -> JoinNodeResponse;
+        join_gateway(JoinNodeRequest) -> JoinNodeResponse;
         join_login_node(JoinNodeRequest) -> JoinNodeResponse;
         join_replica(JoinReplicaRequest) -> JoinReplicaResponse;
         renew_certificate(RenewCertificateRequest) -> RenewCertificateResponse;

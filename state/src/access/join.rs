@@ -26,8 +26,8 @@ pub enum Joining {
     Node(SecretHash, Box<NodeRecord>, Enrollment),
     /// Records that the new replica at this address receives the cluster's keys.
     Replica(SecretHash, String),
-    /// Binds a login node's name to a key, and revokes the certificates of an earlier machine with that name.
-    LoginNode(SecretHash, String, Enrollment),
+    /// Binds a service's name to a key, and revokes the certificates of an earlier service with that name.
+    Service(SecretHash, Service, String, Enrollment),
 }
 
 /// A token with which machines join the cluster.
@@ -56,8 +56,32 @@ pub enum Admits {
     ReturningNodes,
     /// Guests, under new names or under those of absent guests.
     Guests,
-    /// One login node.
-    LoginNode,
+    /// One login node or gateway.
+    Service(Service),
+}
+
+/// A program that joins with a token of its own, which works once.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Service {
+    /// The service of a login node.
+    Login,
+    /// A gateway.
+    Gateway,
+}
+
+impl Service {
+    /// The role of its certificate and of its token.
+    pub fn role(self) -> &'static str {
+        match self {
+            Service::Login => "login",
+            Service::Gateway => "gateway",
+        }
+    }
+
+    /// The identity in its certificate.
+    pub fn identity(self, name: &str) -> String {
+        format!("{}/{name}", self.role())
+    }
 }
 
 /// Why a machine with a rejoin token cannot take over a node name.
@@ -89,8 +113,8 @@ pub(crate) struct Joins {
     pub(crate) nodes: BTreeMap<String, Enrollment>,
     /// The names of guests. They are kept for the same reason, so that a guest's certificate never names another node.
     pub(crate) guests: Since<6, BTreeSet<String>>,
-    /// The login nodes, by name. A node can have the same name.
-    pub(crate) logins: Since<8, BTreeMap<String, Enrollment>>,
+    /// By [`Service::identity`].
+    pub(crate) services: Since<8, BTreeMap<String, Enrollment>>,
 }
 
 impl Joining {
@@ -101,13 +125,15 @@ impl Joining {
                 Admits::Nodes => format!("add join token {name} for nodes"),
                 Admits::Replacement(node) => format!("add join token {name} to replace {node}"),
                 Admits::Guests => format!("add join token {name} for guests"),
-                Admits::LoginNode => format!("add join token {name} for a login node"),
+                Admits::Service(service) => {
+                    format!("add join token {name} for the role {}", service.role())
+                }
                 Admits::Replicas => format!("add join token {name} for replicas"),
                 Admits::ReturningNodes => format!("add join token {name} for returning nodes"),
             },
             Joining::RevokeToken(name) => format!("revoke join token {name}"),
             Joining::Node(_, node, _) => format!("join node {}", node.name),
-            Joining::LoginNode(_, name, _) => format!("join login node {name}"),
+            Joining::Service(_, service, name, _) => format!("join {}", service.identity(name)),
             Joining::Replica(_, addr) => format!("join replica {addr}"),
         }
     }
@@ -160,8 +186,8 @@ impl Cluster {
         self.access.joins.nodes.get(node).copied()
     }
 
-    /// The key of a login node.
-    pub fn login_enrollment(&self, name: &str) -> Option<Enrollment> {
-        self.access.joins.logins.get(name).copied()
+    /// The key of the login node or gateway that has this identity.
+    pub fn service_enrollment(&self, identity: &str) -> Option<Enrollment> {
+        self.access.joins.services.get(identity).copied()
     }
 }

@@ -19,7 +19,7 @@ use crate::{
 /// The present types.
 mod now {
     pub(super) use crate::{
-        access::{AccountCommand, Admits, Joining, Role},
+        access::{AccountCommand, Admits, Joining, Role, Service},
         command::{Command, Entry},
         commerce::{
             batches::{BatchCommand, BatchStop},
@@ -135,7 +135,7 @@ fn schema(version: u32) -> Registry {
             }
             trace!(tracer, now: BatchCommand PartitionCommand PowerCommand RestoreCommand Revision MemberChange VisitStage);
             trace!(tracer, now: AccountCommand LimitKind LimitPeriod SourceVersion);
-            trace!(tracer, now: GroupSource TeamCommand TeamProblem);
+            trace!(tracer, now: GroupSource Service TeamCommand TeamProblem);
             trace!(tracer, now: Admits HangStage Joining NodeChange PodCommand ReplicaDecision RoleProblem RoleWhy);
             tracer
                 .trace_simple_type::<Result<crate::model::Reply, crate::model::reasons::Refusal>>()

@@ -10,6 +10,29 @@ use super::site::{Site, agent};
 use crate::rig::{shared, wait};
 
 #[test]
+fn only_an_unused_gateway_token_admits_a_gateway() {
+    let _slot = shared();
+    let mut site = Site::bootstrap();
+    let addr = crate::rig::free_addr();
+    let gateway = |name: &str| format!("gateway --listen {addr} --data-dir {name} --name {name}");
+    let token = site.run(0, "join-token create --role gateway");
+    site.start("g1", &token, &gateway("g1"));
+    let own = wait("the certificate", 30, || Certificate::of_folder(&site.path("g1/tls")).ok());
+    assert_eq!(own.identity.role, rowen_tls::Role::Gateway);
+    wait("the gateway to listen", 30, || std::net::TcpStream::connect(&addr).ok());
+    let curl = super::curl::Curl::new(format!("http://{addr}"));
+    wait("the gateway's catalog", 30, || (curl.get("/healthz").status == 200).then_some(()));
+    site.run(0, "cert renew g1/tls");
+
+    let others = ["node", "login", "guest"]
+        .map(|role| site.run(0, &format!("join-token create --role {role}")));
+    for token in others.iter().chain([&token]) {
+        assert!(!site.prepare("g2", token, &gateway("g2")).status().unwrap().success());
+        assert!(Certificate::of_folder(&site.path("g2/tls")).is_err());
+    }
+}
+
+#[test]
 fn machines_join_and_renew_through_a_leader_change() {
     let _slot = shared();
     let mut site = Site::bootstrap();

@@ -9,7 +9,11 @@ use clap::Args;
 use rowen_client::Options;
 use rowen_gateway::{Config, Gateway};
 use rowen_spec::{Size, Source};
+use rowen_terminal::ClusterArgs;
+use rowen_tls::{Certificate, Identity, KeyDir, Role};
 
+use super::join::{self, TokenSource};
+use super::renew;
 use super::runtime::{interrupted, on_all_cores, size_bytes};
 use crate::exit::{DONE, Outcome};
 use crate::logging;
@@ -133,13 +137,20 @@ pub(crate) struct GatewayArgs {
     /// The command runs in `sh` and must write `tls.crt` and `tls.key` to the directory in `ROWEN_TLS`.
     #[arg(long, value_name = "COMMAND")]
     renew_certificate: Option<String>,
+    /// Name under which the gateway joins with a token [default: HOST-PORT]
+    #[arg(long, value_name = "NAME")]
+    name: Option<String>,
+    #[command(flatten)]
+    token: TokenSource,
 }
 
 /// Runs the gateway.
-pub(super) fn run(args: GatewayArgs, cluster: Options) -> Outcome {
-    let config = config(args, cluster)?;
+pub(super) fn run(args: GatewayArgs, cluster: &ClusterArgs) -> Outcome {
+    let (name, token) = (args.name.clone(), args.token.clone());
+    let mut config = config(args, cluster.options())?;
     on_all_cores(async {
         let _logging = logging::start("rowen-gateway");
+        Box::pin(use_join_token(&mut config, name, &token, &cluster.addr)).await?;
         let interrupted = interrupted()?;
         let gateway = Gateway::start(config).await?;
         interrupted.await;
@@ -149,6 +160,29 @@ pub(super) fn run(args: GatewayArgs, cluster: Options) -> Outcome {
 }
 
 /// The listening socket that this process has received as its standard input.
+/// Uses the certificate from a join token, unless the gateway was given one of its own.
+async fn use_join_token(
+    config: &mut Config,
+    name: Option<String>,
+    token: &TokenSource,
+    addrs: &[String],
+) -> anyhow::Result<()> {
+    let given = config.cluster.tls.as_deref().and_then(|dir| Certificate::of_folder(dir).ok());
+    if given.is_some_and(|given| given.identity.role == Role::Gateway) {
+        return Ok(());
+    }
+    let (host, port) =
+        (nix::unistd::gethostname()?, config.listen.rsplit(':').next().unwrap_or_default());
+    let name = name.unwrap_or_else(|| format!("{}-{port}", host.to_string_lossy()));
+    let dir = config.data_dir.join("tls");
+    if join::prepare_service(&Identity { role: Role::Gateway, name }, &dir, token).await? {
+        config.renew_certificate.get_or_insert(renew::command(addrs)?);
+        let addrs = [addrs.to_vec(), KeyDir(&dir).replicas()].concat();
+        config.cluster = Options { addrs, tls: Some(dir), ..Options::default() };
+    }
+    Ok(())
+}
+
 fn stdin_listener() -> std::io::Result<std::net::TcpListener> {
     std::os::fd::AsFd::as_fd(&std::io::stdin()).try_clone_to_owned().map(Into::into)
 }

@@ -1,4 +1,4 @@
-//! Joins this machine to a cluster with a token, before `agent`, `login-node` or `serve` starts.
+//! Joins this machine to a cluster with a token, before `agent`, `login-node`, `gateway` or `serve` starts.
 //!
 //! The token's secret is sent only through [`Pinned`], whose client trusts nothing but the CA that the token names.
 
@@ -108,30 +108,33 @@ pub(super) async fn prepare_guest(
     Ok(())
 }
 
-/// Joins a login node, unless it has joined with this token before. A new token replaces a revoked certificate.
-pub(super) async fn prepare_login_node(name: &str, dir: &Path, source: &TokenSource) -> Result<()> {
+/// Joins a login node or a gateway, unless it has joined with this token before. A new token replaces a revoked
+/// certificate. Returns whether `dir` has a certificate.
+pub(super) async fn prepare_service(
+    own: &Identity,
+    dir: &Path,
+    source: &TokenSource,
+) -> Result<bool> {
     let (keys, has_joined) = (KeyDir(dir), Certificate::of_folder(dir).is_ok());
-    let token = match source.read()? {
-        Some(token) => token,
-        None if has_joined => return Ok(()),
-        None => bail!(UsageError(format!(
-            "this machine has not joined yet; set {VARIABLE} to a token from `rowen join-token create --role login`"
-        ))),
-    };
+    let Some(token) = source.read()? else { return Ok(has_joined) };
     let (used, digest) = (dir.join("joined-with"), Sha256::digest(token.secret));
     if has_joined && fs::read(&used).is_ok_and(|known| known == digest[..]) {
-        return Ok(());
+        return Ok(true);
     }
     let mut cluster =
         Pinned::connect(&token, [keys.replicas(), token.replicas.clone()].concat(), dir).await?;
     let (secret, signing_request) = (token.secret.into(), keys.signing_request()?);
     let request =
-        JoinNodeRequest { secret, node: name.to_owned(), signing_request, ..Default::default() };
-    let answer = cluster.call(async |client| client.join_login_node(request.clone()).await).await?;
+        JoinNodeRequest { secret, node: own.name.clone(), signing_request, ..Default::default() };
+    let join = async |client: &mut Client| match own.role {
+        Role::Gateway => client.join_gateway(request.clone()).await,
+        _ => client.join_login_node(request.clone()).await,
+    };
+    let answer = cluster.call(join).await?;
     cluster.save(keys, &answer)?;
     fs::write(&used, digest).with_context(|| format!("cannot write {}", used.display()))?;
-    tracing::info!(name, "joined the cluster as a login node");
-    Ok(())
+    tracing::info!(identity = %own, "joined the cluster");
+    Ok(true)
 }
 
 /// A node that was offline while the replicas moved can find them through a newer token.

@@ -19,7 +19,7 @@ use crate::output::token::join_tokens;
 pub(crate) enum JoinTokenVerb {
     /// Create a join token and print it.
     ///
-    /// The token is shown only once. Pass it to `rowen agent`, `login-node` or `serve` in ROWEN_JOIN_TOKEN, or in the file that
+    /// The token is shown only once. Pass it to `rowen agent`, `login-node`, `gateway` or `serve` in ROWEN_JOIN_TOKEN, or in the file that
     /// `--join-token-file` names.
     #[command(after_help = "Example:\n  rowen join-token create rack7 --for 2h")]
     Create(JoinTokenRequest),

@@ -5,6 +5,7 @@ use std::{path::PathBuf, process::ExitCode};
 use anyhow::Context as _;
 use clap::Args;
 use rowen_agent::login;
+use rowen_tls::{Identity, Role};
 
 use super::{
     join::{self, TokenSource},
@@ -36,7 +37,12 @@ pub(super) fn run(LoginNodeArgs { name, dir, socket, token }: LoginNodeArgs) -> 
         (name.unwrap_or_else(|| host.to_string_lossy().into_owned()), dir.join("tls"));
     on_all_cores(async {
         let _logging = crate::logging::start("rowen-login");
-        join::prepare_login_node(&name, &tls, &token).await?;
+        if !join::prepare_service(&Identity { role: Role::Login, name }, &tls, &token).await? {
+            let fix = "set ROWEN_JOIN_TOKEN to a token from `rowen join-token create --role login`";
+            anyhow::bail!(crate::exit::UsageError(format!(
+                "this machine has not joined yet; {fix}"
+            )));
+        }
         let config = login::Config { tls, socket, renew_certificate: renew::command(&[])? };
         login::run(config, interrupted()?).await?;
         Ok(ExitCode::from(DONE))

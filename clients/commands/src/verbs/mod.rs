@@ -176,7 +176,7 @@ pub(crate) fn run(args: RowenArgs) -> Outcome {
         Verb::Serve(args) => serve::run(&args),
         Verb::Agent(args) => agent::run(args, global.cluster.tls.as_deref()),
         Verb::LoginNode(args) => login_node::run(args),
-        Verb::Gateway(args) => gateway::run(args, global.cluster.options()),
+        Verb::Gateway(args) => gateway::run(args, &global.cluster),
         Verb::Guest(args) => guest::run(global, *args),
         Verb::Slurm(verb) => slurm::run(verb),
         Verb::Schema(args) => schema::run(&args),

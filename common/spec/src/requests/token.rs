@@ -85,8 +85,8 @@ pub struct JoinTokenRequest {
     /// Name of the token in lists and in the audit log [default: a random name]
     #[arg(value_name = "NAME")]
     name: Option<String>,
-    /// Kind of machine to admit; a login token works once, and a replica token gives full control of the cluster.
-    #[arg(long, value_name = "ROLE", default_value = "node", value_parser = ["node", "login", "guest", "replica"])]
+    /// Kind of machine to admit; a login or gateway token works once, and a replica token gives full control of the cluster.
+    #[arg(long, value_name = "ROLE", default_value = "node", value_parser = ["node", "login", "gateway", "guest", "replica"])]
     role: Option<String>,
     /// Admit only one machine, which takes over this node's name and revokes its earlier certificates.
     #[arg(long, value_name = "NODE", value_parser = clap::builder::NonEmptyStringValueParser::new())]
@@ -95,7 +95,7 @@ pub struct JoinTokenRequest {
     #[arg(long, conflicts_with = "replace")]
     #[serde(default)]
     rejoin: bool,
-    /// Validity period, at most one year [default: 24h for nodes, 1h for replicas]
+    /// Validity period, at most one year [default: 1h for replicas, and otherwise 24h]
     #[arg(long = "for", value_name = "TIME")]
     valid_for: Option<Validity>,
 }

@@ -9,9 +9,9 @@ const INTERNAL: [&str; 5] =
     ["AgentService", "BatchService", "GatewayService", "PodService", "ReplicaService"];
 
 #[rustfmt::skip]
-const EXCEPTIONS: [&str; 23] = [
+const EXCEPTIONS: [&str; 24] = [
     // Machines call these to join the cluster.
-    "AdmitReplica", "GetAuthority", "IntroduceUser", "JoinLoginNode", "JoinNode", "JoinReplica", "RenewCertificate", "ReportFeeder",
+    "AdmitReplica", "GetAuthority", "IntroduceUser", "JoinGateway", "JoinLoginNode", "JoinNode", "JoinReplica", "RenewCertificate", "ReportFeeder",
     // These precede authentication, which every route requires.
     "GetInvitation", "GetLogin", "Login", "RedeemLink",
     // Only the console's sign-in needs a session.

@@ -29,7 +29,7 @@ const POLICY: &[(&str, &[&str])] = &[
     ("replica/r1", &["ReplicaService/*", "RaftTransport/*", "ClusterService/AdmitReplica"]),
     ("agent/n1", &["AgentService/*", "JoinService/RenewCertificate"]),
     ("login/l1", &["TeamsService/IntroduceUser", "JoinService/RenewCertificate"]),
-    ("gateway/g1", &["BatchService/*", "GatewayService/*"]),
+    ("gateway/g1", &["BatchService/*", "GatewayService/*", "JoinService/RenewCertificate"]),
     (
         "kube/k1",
         &[
@@ -178,6 +178,7 @@ const ANYBODY: &[&str] = &[
     "ConsoleService/GetInvitation",
     "ConsoleService/OpenSession",
     "JoinService/GetAuthority",
+    "JoinService/JoinGateway",
     "JoinService/JoinLoginNode",
     "JoinService/JoinNode",
     "JoinService/JoinReplica",

@@ -58,8 +58,8 @@ pub(crate) enum Right {
     RecordPayments,
     /// To introduce Unix users and to relay their calls, as a login node does.
     Vouch,
-    /// Either of two rights. A denial names only the first.
-    ReportOrVouch,
+    /// The right of any machine that can join with a token. A denial names only that of an agent.
+    Renew,
 }
 
 impl Right {
@@ -76,9 +76,9 @@ impl Right {
             Right::SubmitJobsOrSchedulePods => {
                 rights.contains(&Right::SubmitJobs) || rights.contains(&Right::SchedulePods)
             }
-            Right::ReportOrVouch => {
-                rights.contains(&Right::Report) || rights.contains(&Right::Vouch)
-            }
+            Right::Renew => [Right::Report, Right::Vouch, Right::ServeModels]
+                .iter()
+                .any(|right| rights.contains(right)),
             Right::ManageMembers | Right::RecordPayments if rights.contains(&Right::Operate) => {
                 true
             }
@@ -90,7 +90,7 @@ impl Right {
     pub(crate) fn as_str(self) -> &'static str {
         match self {
             Right::Ask => "ask",
-            Right::Report | Right::ReportOrVouch => "report",
+            Right::Report | Right::Renew => "report",
             Right::Vouch => "vouch",
             Right::Replicate => "replicate",
             Right::Join => "join",

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use rowen_api::v1;
 use rowen_state::{
     Cluster,
-    access::{Admits, Enrollment, JoinToken, Joining, RejoinObstacle, SecretHash},
+    access::{Admits, Enrollment, JoinToken, Joining, RejoinObstacle, SecretHash, Service},
     command::Command,
     scheduler::guests::Guest,
 };
@@ -41,15 +41,16 @@ impl v1::join_service_server::JoinService for JoinApi {
             ("node", "") => Admits::Nodes,
             ("node", node) => Admits::Replacement(identity(Role::Agent, node)?.name),
             ("guest", "") => Admits::Guests,
-            ("login", "") => Admits::LoginNode,
+            ("login", "") => Admits::Service(Service::Login),
+            ("gateway", "") => Admits::Service(Service::Gateway),
             ("replica", "") => Admits::Replicas,
             ("returning-node", "") => Admits::ReturningNodes,
-            ("replica" | "returning-node" | "guest" | "login", _) => {
+            ("replica" | "returning-node" | "guest" | "login" | "gateway", _) => {
                 return Err(Status::invalid_argument("replaces: requires the role node"));
             }
             _ => {
                 return Err(Status::invalid_argument(
-                    "role: must be node, returning-node, guest, login or replica",
+                    "role: must be node, returning-node, guest, login, gateway or replica",
                 ));
             }
         };
@@ -148,31 +149,14 @@ impl v1::join_service_server::JoinService for JoinApi {
         &self,
         request: Request<v1::JoinNodeRequest>,
     ) -> Result<Response<v1::JoinNodeResponse>, Status> {
-        let (caller, request) = (principal(&request)?, request.into_inner());
-        let view = self.0.log.read().await?;
-        let (by, secret) = self.authenticate(&view, &caller, &request.secret)?;
-        let (authority, identity) = (self.authority()?, identity(Role::Login, &request.node)?);
-        let key = signing_request(&request.signing_request)?;
-        let new = Enrollment { key: key.key_hash(), issued_s: unix_s() };
-        let is_simultaneous = view
-            .login_enrollment(&request.node)
-            .is_some_and(|old| old.key != new.key && old.issued_s >= new.issued_s);
-        if is_simultaneous || view.is_revoked(&identity.to_string(), new.issued_s) {
-            return Err(rowen_api::try_again("this name was joined or revoked a moment ago"));
-        }
-        let command = Command::Joining(Joining::LoginNode(secret, request.node.clone(), new));
-        self.0.log.propose(&by, None, command).await?;
-        let enrolled = self
-            .0
-            .log
-            .read()
-            .await?
-            .login_enrollment(&request.node)
-            .filter(|one| one.key == new.key);
-        let enrolled = enrolled
-            .ok_or_else(|| Status::aborted("another machine has replaced this login node"))?;
-        let certificate = sign(&authority, &key, &identity, enrolled.issued_s)?;
-        Ok(Response::new(v1::JoinNodeResponse { certificate, replicas: replicas(&self.0) }))
+        self.join_service(request, Service::Login, Role::Login).await
+    }
+
+    async fn join_gateway(
+        &self,
+        request: Request<v1::JoinNodeRequest>,
+    ) -> Result<Response<v1::JoinNodeResponse>, Status> {
+        self.join_service(request, Service::Gateway, Role::Gateway).await
     }
 
     async fn join_replica(
@@ -216,7 +200,7 @@ impl v1::join_service_server::JoinService for JoinApi {
         let view = self.0.log.read().await?;
         let enrollment = |own: &Identity| match own.role {
             Role::Agent => view.enrollment(&own.name),
-            Role::Login => view.login_enrollment(&own.name),
+            Role::Login | Role::Gateway => view.service_enrollment(&own.to_string()),
             _ => None,
         };
         match (caller.name.parse::<Identity>(), &caller.proof) {
@@ -239,6 +223,34 @@ impl v1::join_service_server::JoinService for JoinApi {
 }
 
 impl JoinApi {
+    async fn join_service(
+        &self,
+        request: Request<v1::JoinNodeRequest>,
+        service: Service,
+        role: Role,
+    ) -> Result<Response<v1::JoinNodeResponse>, Status> {
+        let (caller, request) = (principal(&request)?, request.into_inner());
+        let view = self.0.log.read().await?;
+        let (by, secret) = self.authenticate(&view, &caller, &request.secret)?;
+        let (authority, identity) = (self.authority()?, identity(role, &request.node)?);
+        let (key, name) = (signing_request(&request.signing_request)?, identity.to_string());
+        let new = Enrollment { key: key.key_hash(), issued_s: unix_s() };
+        let is_simultaneous = view
+            .service_enrollment(&name)
+            .is_some_and(|old| old.key != new.key && old.issued_s >= new.issued_s);
+        if is_simultaneous || view.is_revoked(&name, new.issued_s) {
+            return Err(rowen_api::try_again("this name was joined or revoked a moment ago"));
+        }
+        let command = Command::Joining(Joining::Service(secret, service, request.node, new));
+        self.0.log.propose(&by, None, command).await?;
+        let enrolled =
+            self.0.log.read().await?.service_enrollment(&name).filter(|one| one.key == new.key);
+        let enrolled = enrolled
+            .ok_or_else(|| Status::aborted(format!("another machine has replaced {name}")))?;
+        let certificate = sign(&authority, &key, &identity, enrolled.issued_s)?;
+        Ok(Response::new(v1::JoinNodeResponse { certificate, replicas: replicas(&self.0) }))
+    }
+
     /// Reads the CA on each use, so that a missing key can be supplied without a restart.
     fn authority(&self) -> Result<Authority, Status> {
         let (config, id) = (&self.0.config, self.0.log.replica.id().0);
@@ -401,7 +413,7 @@ fn token_to_proto(token: &JoinToken) -> v1::JoinToken {
         Admits::Nodes | Admits::ReturningNodes => ("node", ""),
         Admits::Replacement(node) => ("node", node.as_str()),
         Admits::Guests => ("guest", ""),
-        Admits::LoginNode => ("login", ""),
+        Admits::Service(service) => (service.role(), ""),
         Admits::Replicas => ("replica", ""),
     };
     v1::JoinToken {

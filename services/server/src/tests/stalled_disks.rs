@@ -33,7 +33,8 @@ impl PeerCalls for SecondIsStalled {
 /// Starts three replicas, and returns the leader's API once the state lists them all.
 async fn start(dir: &Path) -> services::ClusterApi {
     let peers = || Transport::Simulated(Arc::new(SecondIsStalled));
-    let servers = group_with_peers(configs(dir).map(patient), |_, machine| machine, peers).await;
+    let servers =
+        Box::pin(group_with_peers(configs(dir).map(patient), |_, machine| machine, peers)).await;
     let mut views = servers[0].log.feed.views.clone();
     in_time("the replica list", views.wait_for(|view| view.replicas().len() == 3)).await.unwrap();
     services::ClusterApi(servers[0].clone())

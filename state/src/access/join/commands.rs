@@ -37,7 +37,9 @@ impl Cluster {
             Joining::RevokeToken(name) => self.revoke_join_token(name),
             Joining::Node(secret, node, key) => self.join_node(secret, node, *key, outcome),
             Joining::Replica(secret, addr) => self.join_replica(secret, addr),
-            Joining::LoginNode(secret, name, key) => self.join_login_node(secret, name, *key),
+            Joining::Service(secret, service, name, key) => {
+                self.join_service(secret, *service, name, *key)
+            }
         }
     }
 
@@ -136,10 +138,18 @@ impl Cluster {
         }))
     }
 
-    fn join_login_node(&mut self, secret: &SecretHash, name: &str, new: Enrollment) -> Answer {
-        let token = self.join_token(secret).filter(|token| token.admits == Admits::LoginNode);
+    fn join_service(
+        &mut self,
+        secret: &SecretHash,
+        service: super::Service,
+        name: &str,
+        new: Enrollment,
+    ) -> Answer {
+        let token =
+            self.join_token(secret).filter(|token| token.admits == Admits::Service(service));
         let is_unused = token.ok_or(Refusal::WrongJoinToken)?.joins == 0;
-        let (old, identity) = (self.login_enrollment(name), format!("login/{name}"));
+        let identity = service.identity(name);
+        let old = self.service_enrollment(&identity);
         // The machine repeats its request if it misses the response.
         if old.is_some_and(|old| old.key == new.key && !self.is_revoked(&identity, old.issued_s))
             && !is_unused
@@ -149,7 +159,7 @@ impl Cluster {
         if !is_unused || self.is_revoked(&identity, new.issued_s) {
             return Err(Refusal::WrongJoinToken);
         }
-        if old.is_none() && self.access.joins.logins.len() >= ENROLLMENTS {
+        if old.is_none() && self.access.joins.services.len() >= ENROLLMENTS {
             return Err(Refusal::too_many(Counted::Enrollments, ENROLLMENTS));
         }
         if old.is_some() {
@@ -161,7 +171,7 @@ impl Cluster {
                 .insert(identity, new.issued_s.saturating_sub(1));
         }
         Ok(self.change_joins(|joins| {
-            joins.logins.insert(name.to_owned(), new);
+            joins.services.insert(service.identity(name), new);
             joins.tokens.entry(*secret).and_modify(|token| token.joins += 1);
         }))
     }
