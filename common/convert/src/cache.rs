@@ -10,6 +10,7 @@ pub(crate) fn file_from_proto(file: v1::CachedFile) -> CachedFile {
     let is_path = file.from.starts_with('/');
     let ends: &[char] = if file.from.starts_with("hf://") { &['@'] } else { &['?', '#'] };
     let path = file.from.split(|c| !is_path && ends.contains(&c)).next().unwrap_or_default();
+    let path = if is_path { path.trim_end_matches('/') } else { path };
     let name = or_default(file.name, path.rsplit('/').next().unwrap_or_default());
     let sha256 = given(file.sha256.to_ascii_lowercase());
     CachedFile {

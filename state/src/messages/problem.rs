@@ -246,10 +246,9 @@ pub(crate) fn describe(problem: &Problem, words: Option<&Words<'_>>) -> (String,
             format!("{source:?} is not a valid source"),
             "use an http:// or https:// URL, hf://OWNER/NAME, or an absolute path",
         ),
-        Problem::InvalidFileName { name } => pair(
-            format!("{name:?} is not a valid file name"),
-            "use a name such as model.gguf, and list each file of a directory separately",
-        ),
+        Problem::InvalidFileName { name } => {
+            pair(format!("{name:?} is not a valid file name"), "use a name such as model.gguf")
+        }
         Problem::DuplicateFileName { name } => {
             pair(format!("two files are named {name}"), "give each file a unique name")
         }

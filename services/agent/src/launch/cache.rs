@@ -1,4 +1,4 @@
-//! The node's disk cache for files and repositories. Each is downloaded once, and the least recently used ones
+//! The node's disk cache for files, directories and repositories. Each is downloaded once, and the least recently used ones
 //! are evicted first.
 //!
 //! An instance receives hard links to its files in its own directory. This hides the rest of the cache from the
@@ -6,6 +6,7 @@
 
 mod chunks;
 mod content;
+mod directory;
 mod download;
 mod http;
 mod hub;
@@ -70,6 +71,8 @@ pub(crate) struct Cache {
     /// Limits the data that is received from peers.
     throttle: Arc<Throttle>,
     opened: Arc<Opened>,
+    /// The user of a job, whose permissions apply to its directories.
+    reader: Option<crate::user::Name>,
     /// The keys of a task's drafts, by the keys of its files. See [`versions`].
     drafts: Arc<BTreeMap<String, String>>,
 }
@@ -89,6 +92,7 @@ impl Cache {
             hub: hub::endpoint(),
             throttle: Arc::new(Throttle::new(u64::MAX)),
             opened: Arc::default(),
+            reader: None,
             drafts: Arc::default(),
         })
     }
@@ -201,6 +205,12 @@ impl Cache {
             let session = Session::new(&self.network, &repository.endpoint, token)?;
             let route = |commit: &str| self.route(&claim.key, format!("{}@{commit}", claim.key));
             let tree = repository.download(&session, claim, &file.include, route).await?;
+            return Ok(claim.run(move |claim| claim.publish(&tree)).await?);
+        }
+        if let Some(version) =
+            version.filter(|one| file.from.starts_with('/') && directory::is_version(one))
+        {
+            let tree = self.copy_directory(claim, &file.from, version).await?;
             return Ok(claim.run(move |claim| claim.publish(&tree)).await?);
         }
         let (url, session);

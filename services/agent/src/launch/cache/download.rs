@@ -183,10 +183,7 @@ impl Download<'_> {
             Some(file) => tokio::fs::File::from_std(file.try_clone()?),
             None => {
                 let metadata = read_in_time(path, tokio::fs::metadata(path)).await?;
-                ensure!(
-                    metadata.is_file(),
-                    "{path} is not a file; for a directory, list each file"
-                );
+                ensure!(metadata.is_file(), "{path} is not a file; for a directory, omit `sha256`");
                 read_in_time(path, tokio::fs::File::open(path)).await?
             }
         };

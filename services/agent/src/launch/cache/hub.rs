@@ -27,7 +27,7 @@ use super::{
 pub(super) const SCHEME: &str = "hf://";
 const DEFAULT_ENDPOINT: &str = "https://huggingface.co";
 const CONCURRENT_FILES: usize = 4;
-const MAX_FILES: usize = 10_000;
+pub(super) const MAX_FILES: usize = 10_000;
 /// The hub lists 1,000 entries per page.
 const MAX_PAGES: usize = 1_000;
 const MAX_PAGE_BYTES: usize = 16 << 20;
@@ -105,7 +105,11 @@ impl<'a> Repository<'a> {
             downloads.push(self.download_file(session, claim, &route, &commit, file));
         }
         stream::iter(downloads).buffer_unordered(CONCURRENT_FILES).try_collect::<()>().await?;
-        Ok(claim.run(move |claim| assemble(claim, &files)).await?)
+        Ok(claim
+            .run(move |claim| {
+                assemble(claim, files.iter().map(|file| (file.partial_name(), file.path.clone())))
+            })
+            .await?)
     }
 
     async fn download_file(
@@ -234,13 +238,16 @@ fn delete_others(claim: &Claim, wanted: &BTreeSet<String>) -> io::Result<()> {
     names.iter().try_for_each(|name| store::remove(&claim.partial().join(name)))
 }
 
-/// Moves the verified files to their paths in a new directory.
-fn assemble(claim: &Claim, files: &[Listed]) -> io::Result<PathBuf> {
+/// Moves the verified files from their partial names to their paths in a new directory.
+pub(super) fn assemble(
+    claim: &Claim,
+    files: impl IntoIterator<Item = (String, String)>,
+) -> io::Result<PathBuf> {
     let tree = claim.partial().join("tree");
-    for file in files {
-        let path = tree.join(&file.path);
+    for (partial_name, path) in files {
+        let path = tree.join(path);
         fs::create_dir_all(path.parent().unwrap_or(&tree))?;
-        fs::rename(claim.partial().join(file.partial_name()), path)?;
+        fs::rename(claim.partial().join(partial_name), path)?;
     }
     Ok(tree)
 }

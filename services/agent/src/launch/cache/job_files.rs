@@ -18,12 +18,15 @@ impl Cache {
         stop: impl Future<Output = ()>,
     ) -> anyhow::Result<()> {
         let mut stop = pin!(stop);
-        let open = user_files::access_as(user, move || Ok((open_paths(&mut files)?, files)));
+        let open =
+            user_files::access_as(user.clone(), move || Ok((open_paths(&mut files)?, files)));
         let (opened, files) = tokio::select! {
             done = open => done.context("cache")?,
             () = &mut stop => bail!("the task was stopped while its files were being opened"),
         };
-        Cache { opened: Arc::new(opened), ..self.clone() }.provide(&files, task_dir, stop).await
+        Cache { opened: Arc::new(opened), reader: user, ..self.clone() }
+            .provide(&files, task_dir, stop)
+            .await
     }
 }
 

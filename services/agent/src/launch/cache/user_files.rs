@@ -40,10 +40,7 @@ pub(super) fn run_as<T: Send>(
 /// without the permissions of their directories.
 pub(super) fn open(path: &Path) -> anyhow::Result<File> {
     let real = fs::canonicalize(path)?;
-    ensure!(
-        real.is_file() && !real.starts_with("/proc"),
-        "it is not a regular file; for a directory, list each file"
-    );
+    ensure!(real.is_file() && !real.starts_with("/proc"), "it is not a regular file");
     let file =
         File::options().read(true).custom_flags(libc::O_NONBLOCK | libc::O_NOCTTY).open(&real)?;
     let opened = fs::read_link(format!("/proc/self/fd/{}", file.as_raw_fd()))?;

@@ -12,7 +12,9 @@ use rowen_api::v1::{KeyedFile, SourceVersion};
 use tokio::task::spawn_blocking;
 
 use super::{
-    Cache, content, file_of,
+    Cache, content,
+    directory::Listing,
+    file_of,
     http::{Outage, Session},
     hub, stamps,
     store::{self, Claim, Sealed},
@@ -94,13 +96,14 @@ impl Cache {
             return Ok(Some(SourceVersion { commit, ..SourceVersion::default() }));
         }
         if from.starts_with('/') {
-            let path = from.clone();
-            // Opening the file makes NFS revalidate its attributes.
-            let read = move || Ok(user_files::open(Path::new(&path))?.metadata()?);
-            let file = user_files::access_as(user.cloned(), read).await;
-            return Ok(Some(stamps::of_file(
-                &file.with_context(|| format!("cannot read {from}"))?,
-            )));
+            let (path, as_agent) = (std::path::PathBuf::from(from), user.is_none());
+            let read = move || match path.is_dir() {
+                true => Ok(Listing::read(&path, as_agent)?.version()),
+                // Opening the file makes NFS revalidate its attributes.
+                false => Ok(stamps::of_file(&user_files::open(&path)?.metadata()?)),
+            };
+            let version = user_files::access_as(user.cloned(), read).await;
+            return version.map(Some).with_context(|| format!("cannot read {from}"));
         }
         let url = from.parse().context("the source is not a valid URL")?;
         stamps::of_url(&Session::new(&self.network, &url, &keyed.token)?, &url).await

@@ -135,3 +135,46 @@ async fn only_an_outage_permits_an_older_copy_and_only_for_its_owner() {
     node.cache.store.delete(&file.key).unwrap();
     assert!(resolve(&node, &own).await.is_err(), "the copy was evicted");
 }
+
+#[tokio::test]
+async fn a_directory_is_copied_whole_at_one_version() {
+    let source = tempfile::tempdir().unwrap();
+    let path = |name: &str| source.path().join(name);
+    for (name, text) in [
+        ("model/config.json", "{}"),
+        ("model/shards/1.bin", "one"),
+        ("model/empty", ""),
+        ("model/.git/x", "x"),
+        ("blob", "linked"),
+    ] {
+        fs::create_dir_all(path(name).parent().unwrap()).unwrap();
+        fs::write(path(name), text).unwrap();
+    }
+    std::os::unix::fs::symlink("../blob", path("model/link")).unwrap();
+    let (node, file) = (Node::new(None), unresolved("ann", path("model").to_str().unwrap()));
+    let first = at(&file, resolve(&node, &file).await.unwrap());
+    let copy = node.start(&first).await.unwrap().join("cache/model");
+    let read = |name| fs::read_to_string(copy.join(name)).ok();
+    let found = ["shards/1.bin", "empty", "link", ".git/x"].map(read);
+    assert_eq!(
+        found.each_ref().map(Option::as_deref),
+        [Some("one"), Some(""), Some("linked"), None]
+    );
+
+    fs::rename(path("model/shards/1.bin"), path("model/shards/2.bin")).unwrap();
+    assert_ne!(Some(resolve(&node, &file).await.unwrap()), first.version);
+    node.start(&first).await.expect("the node has a copy");
+    let error = Node::new(None).start(&first).await.unwrap_err();
+    assert!(format!("{error:#}").contains("has changed since it was resolved"), "{error:#}");
+
+    if std::os::unix::fs::chown(path("blob"), Some(61_001), None).is_ok() {
+        fs::set_permissions(path("blob"), std::os::unix::fs::PermissionsExt::from_mode(0o600))
+            .unwrap();
+        assert!(
+            resolve(&node, &file)
+                .await
+                .unwrap_err()
+                .contains("link must belong to the directory's owner")
+        );
+    }
+}
