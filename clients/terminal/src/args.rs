@@ -146,8 +146,8 @@ impl ClusterArgs {
         if addrs.is_empty() {
             // The directory outlasts the service. While that is down, any user could listen on the default address.
             let is_login_node = Path::new(LOGIN_SOCKET).parent().is_some_and(Path::exists);
-            let has_credentials =
-                self.tls.is_some() || crate::context::variable("ROWEN_TOKEN").is_some();
+            let has_credentials = self.tls.is_some()
+                || std::env::var_os("ROWEN_TOKEN").is_some_and(|token| !token.is_empty());
             addrs.push(match is_login_node && !has_credentials {
                 true => format!("{SOCKET_PREFIX}{LOGIN_SOCKET}"),
                 false => DEFAULT_ADDR.to_owned(),

@@ -29,7 +29,7 @@ use rowen_topology::FabricRecord;
 
 pub use self::accounts::Tenant;
 pub use self::conf::ReadFile;
-pub use self::names::{CLOSED_LABEL, partition_label};
+pub use self::names::{AccountsAs, CLOSED_LABEL, partition_label};
 pub use self::nodes::is_mig_type;
 pub use self::queue::SiteQueue;
 pub use self::teams::SiteTeam;
@@ -48,15 +48,6 @@ pub struct SiteFiles<'a> {
     pub partitions: &'a [String],
     /// What the accounts become.
     pub accounts: AccountsAs,
-}
-
-/// The counterpart of Slurm's accounts.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum AccountsAs {
-    /// Teams, whose limits apply in every queue.
-    Teams,
-    /// Tenants, each with a queue that has its limits.
-    Tenants,
 }
 
 /// A Slurm site in Rowen's terms.

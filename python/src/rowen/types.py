@@ -2466,7 +2466,7 @@ class JoinToken(TypedDict):
     joins: The number of machines that have joined with the token.
     rejoin: Whether machines can take over the names of nodes that are down.
     replaces: The node whose machine the token replaces. Empty for a token that admits new machines.
-    role: `node`, `guest`, `login` or `replica`.
+    role: `node`, `guest`, `login`, `gateway` or `replica`.
     """
 
     expires_unix_ms: int
@@ -2498,8 +2498,9 @@ class JoinTokenRequest(TypedDict, total=False):
     name: Name of the token in lists and in the audit log [default: a random name]
     rejoin: Also admit diskless and reimaged machines, which take over the name of a node that is down.
     replace: Admit only one machine, which takes over this node's name and revokes its earlier certificates.
-    role: Kind of machine to admit; a login token works once, and a replica token gives full control of the cluster.
-    valid_for: Validity period, at most one year [default: 24h for nodes, 1h for replicas]
+    role: Kind of machine to admit; a login or gateway token works once, and a replica token gives full control of the
+      cluster.
+    valid_for: Validity period, at most one year [default: 1h for replicas, and otherwise 24h]
     """
 
     name: Text | None

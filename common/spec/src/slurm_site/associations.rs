@@ -11,11 +11,11 @@ use rowen_state::{
 };
 
 use super::{
-    AccountsAs,
     dump::{Dump, ROOT},
     entry::Entry,
     findings::Findings,
     limits::{Limits, lowest, or},
+    names::{self, AccountsAs},
     qos::{Choice, Qos},
     queue::SiteQueue,
 };
@@ -203,7 +203,7 @@ impl Associations {
         let is_allowed = |name: &&String| {
             allowed.is_empty()
                 || allowed.contains(&site_name(name))
-                || allowed.contains(&super::names::team(name))
+                || allowed.contains(&names::team(name))
         };
         let names = Vec::from_iter(self.accounts.keys().filter(is_allowed));
         match self.accounts_as {

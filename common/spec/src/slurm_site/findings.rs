@@ -8,8 +8,6 @@ use super::entry::Entry;
 /// The maximum number of objects that one line names.
 const NAMED: usize = 6;
 
-const OMITTED: &str = "limits that exceed the number of queues, or of users with their own limits";
-
 /// Advice for unsupported settings, by the start of the lowercase key. The first match applies.
 const ADVICE: [(&[&str], &str); 21] = [
     (&["defaulttime=0"], "the queue also accepts jobs without a time limit"),
@@ -64,6 +62,8 @@ pub(super) struct Findings {
     unsupported: BTreeMap<(&'static str, String), (String, BTreeSet<String>)>,
     /// Global settings without specific advice. Most configure Slurm's own daemons.
     globals: BTreeSet<String>,
+    /// The users whose limits do not fit, each with the queue or team.
+    omitted: BTreeSet<String>,
 }
 
 impl Findings {
@@ -82,7 +82,7 @@ impl Findings {
 
     /// Reports that a queue or team has no room for a user's limits.
     pub(super) fn omitted(&mut self, holder: &str, user: &str) {
-        self.unsupported("user", &format!("{holder}: {user}"), OMITTED);
+        self.omitted.insert(format!("{holder}: {user}"));
     }
 
     /// Reports all settings of an entry that the conversion has not removed.
@@ -120,7 +120,13 @@ impl Findings {
         });
         let globals = Vec::from_iter(self.globals).join(", ");
         let globals = (!globals.is_empty()).then(|| format!("other global settings: {globals}"));
-        (notes.collect(), unsupported.chain(globals).collect())
+        let omitted = (!self.omitted.is_empty()).then(|| {
+            let all = listed(&self.omitted, usize::MAX);
+            format!(
+                "limits that exceed the number of queues, or of users with their own limits{all}"
+            )
+        });
+        (notes.collect(), unsupported.chain(omitted).chain(globals).collect())
     }
 }
 
@@ -133,8 +139,7 @@ fn advice(key: &str) -> Option<&'static str> {
 }
 
 fn is_limit(key: &str) -> bool {
-    key == OMITTED
-        || ["grp", "max", "min"].iter().any(|start| key.to_ascii_lowercase().starts_with(start))
+    ["grp", "max", "min"].iter().any(|start| key.to_ascii_lowercase().starts_with(start))
 }
 
 fn listed(names: &BTreeSet<String>, most: usize) -> String {

@@ -11,6 +11,15 @@ pub(super) const OPEN_LABEL: &str = "open-partition";
 /// The label of the nodes whose partitions are all closed, or open only to some groups or accounts.
 pub const CLOSED_LABEL: &str = "closed-partition";
 
+/// The counterpart of Slurm's accounts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AccountsAs {
+    /// Teams, whose limits apply in every queue.
+    Teams,
+    /// Tenants, each with a queue that has its limits.
+    Tenants,
+}
+
 /// The key of the label that marks the nodes of a partition. A node has one such label per partition.
 pub fn partition_label(partition: &str) -> String {
     format!("{PARTITION_PREFIX}{}", site_name(partition))

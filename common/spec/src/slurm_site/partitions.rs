@@ -10,13 +10,12 @@ use rowen_state::scheduler::{claims::LEASED_QUEUE, teams::Member};
 use rowen_topology::NodeRecord;
 
 use super::{
-    AccountsAs,
     access::{self, NO, UNENFORCED},
     associations::Associations,
     dump::Dump,
     entry::{Entry, file_error},
     findings::Findings,
-    names::{self, CLOSED_LABEL, OPEN_LABEL, partition_label},
+    names::{self, AccountsAs, CLOSED_LABEL, OPEN_LABEL, partition_label},
     policy::{self, Defaults},
     queue::SiteQueue,
 };

@@ -207,10 +207,7 @@ impl Cache {
             let tree = repository.download(&session, claim, &file.include, route).await?;
             return Ok(claim.run(move |claim| claim.publish(&tree)).await?);
         }
-        if let Some(version) =
-            version.filter(|one| file.from.starts_with('/') && directory::is_version(one))
-        {
-            let tree = self.copy_directory(claim, &file.from, version).await?;
+        if let Some(tree) = self.copy_directory(claim, &file.from, version).await? {
             return Ok(claim.run(move |claim| claim.publish(&tree)).await?);
         }
         let (url, session);

@@ -28,7 +28,7 @@ const MAX_PEOPLE: u64 = 65_536;
 
 /// A change of [`Teams`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename = "TeamsCommand")] // The schemas of earlier versions have this type's name for a buyer's members.
+#[serde(rename = "TeamsCommand")] // The schemas of earlier versions have another `TeamCommand`.
 pub enum TeamCommand {
     /// Adds a team, or changes the team that has this name.
     Set(Box<TeamSettings>),

@@ -33,10 +33,6 @@ pub(super) struct Listing {
     files: BTreeMap<String, SourceVersion>,
 }
 
-pub(super) fn is_version(version: &SourceVersion) -> bool {
-    version.validator.starts_with(PREFIX)
-}
-
 impl Listing {
     /// Lists a directory without Git's own copy of its files. This blocks.
     pub(super) fn read(root: &Path, as_agent: bool) -> anyhow::Result<Listing> {
@@ -93,13 +89,18 @@ impl Listing {
 }
 
 impl Cache {
-    /// Copies the directory `from`, which must still have `version`, and returns the copy.
+    /// Copies the directory `from`, which must still have `version`, and returns the copy. Returns `None` for any
+    /// other source.
     pub(super) async fn copy_directory(
         &self,
         claim: &Arc<Claim>,
         from: &str,
-        version: &SourceVersion,
-    ) -> anyhow::Result<PathBuf> {
+        version: Option<&SourceVersion>,
+    ) -> anyhow::Result<Option<PathBuf>> {
+        let is_directory = |version: &&SourceVersion| {
+            from.starts_with('/') && version.validator.starts_with(PREFIX)
+        };
+        let Some(version) = version.filter(is_directory) else { return Ok(None) };
         let (root, user) = (PathBuf::from(from), self.reader.clone());
         let as_agent = user.is_none();
         let listing = user_files::access_as(user, move || Listing::read(&root, as_agent)).await;
@@ -124,7 +125,7 @@ impl Cache {
             download.run(claim).await.with_context(|| name.clone())?;
             moves.push((partial_name, name.clone()));
         }
-        Ok(claim.run(move |claim| hub::assemble(claim, moves)).await?)
+        Ok(Some(claim.run(move |claim| hub::assemble(claim, moves)).await?))
     }
 }
 
