@@ -14,7 +14,7 @@ use crate::note;
 #[derive(Clone, Debug, Default, Args)]
 pub struct ClusterArgs {
     /// Control plane addresses as HOST:PORT, comma-separated and tried in order [env: ROWEN_ADDR]
-    /// [default: the service of a login node, or else 127.0.0.1:7077].
+    /// [default: 127.0.0.1:7077].
     // ROWEN_ADDR is read in `addresses` and not by clap, which would also write it into the --addr that `rowen agent`
     // has for something else.
     #[arg(

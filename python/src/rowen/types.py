@@ -2500,7 +2500,7 @@ class JoinTokenRequest(TypedDict, total=False):
     replace: Admit only one machine, which takes over this node's name and revokes its earlier certificates.
     role: Kind of machine to admit; a login or gateway token works once, and a replica token gives full control of the
       cluster.
-    valid_for: Validity period, at most one year [default: 1h for replicas, and otherwise 24h]
+    valid_for: Validity period, at most one year [default: 24h for nodes, 1h for replicas]
     """
 
     name: Text | None

@@ -62,6 +62,7 @@ pub enum Admits {
 
 /// A program that joins with a token of its own, which works once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename = "JoiningService")] // The schema has another `Service`.
 pub enum Service {
     /// The service of a login node.
     Login,

@@ -263,7 +263,9 @@ fn the_role_matrix_holds(anonymous: &Curl, roles: &[(String, Curl)]) {
     let mut paths: Vec<_> = description["paths"].as_object().unwrap().iter().collect();
     paths.sort_by_key(|(path, _)| *path == "/v1/logout");
     for (path, methods) in paths {
-        let path = path.replace("/buyers/{name}", "/buyers/acme");
+        let path = path
+            .replace("/buyers/{name}", "/buyers/acme")
+            .replace("/teams/{name}/use", "/teams/absent/use");
         let path = ["{job}", "{name}", "{lease}", "{key}", "{model}", "{batch}", "{replica}"]
             .iter()
             .fold(path.clone(), |path, name| path.replace(name, "999"));

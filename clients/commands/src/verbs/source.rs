@@ -50,7 +50,7 @@ pub(crate) struct JobSource {
     /// Team to charge [default: your default team]
     #[arg(long, value_name = "NAME")]
     team: Option<String>,
-    /// Queue to submit to [default: the team's queue, or default]
+    /// Queue to submit to, instead of the team's [default: default]
     #[arg(long, value_name = "NAME")]
     queue: Option<String>,
     /// Number of workers [default: 1]

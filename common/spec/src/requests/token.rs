@@ -95,7 +95,7 @@ pub struct JoinTokenRequest {
     #[arg(long, conflicts_with = "replace")]
     #[serde(default)]
     rejoin: bool,
-    /// Validity period, at most one year [default: 1h for replicas, and otherwise 24h]
+    /// Validity period, at most one year [default: 24h for nodes, 1h for replicas]
     #[arg(long = "for", value_name = "TIME")]
     valid_for: Option<Validity>,
 }
