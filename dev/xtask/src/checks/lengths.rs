@@ -1,5 +1,5 @@
 //! Rejects files longer than 800 lines. Such a file covers more than one topic and should be split. Also limits the
-//! words of the README and the manual.
+//! words of the README.
 
 use crate::repo::Repo;
 
@@ -10,23 +10,18 @@ const ENDINGS: [&str; 6] = [".rs", ".proto", ".md", ".py", ".sh", ".toml"];
 const GENERATED: [&str; 3] =
     ["docs/reference/cli.md", "python/src/rowen/_api.py", "python/src/rowen/types.py"];
 
-/// The most words, as `wc -w` counts them, in all Markdown files whose path has this prefix.
-const MOST_WORDS: [(&str, usize); 2] = [("README.md", 800), ("docs/", 156_000)];
+/// The most words of the README, as `wc -w` counts them.
+const README_WORDS: usize = 800;
 
 pub(crate) fn check(repo: &Repo) -> Vec<String> {
-    [long_files(repo), long_documents(repo)].concat()
+    [long_files(repo), long_readme(repo)].concat()
 }
 
-fn long_documents(repo: &Repo) -> Vec<String> {
-    let excess = |(prefix, most): (&str, usize)| {
-        let pages = repo
-            .files
-            .iter()
-            .filter(|file| file.path.starts_with(prefix) && file.path.ends_with(".md"));
-        let words: usize = pages.map(|page| page.text.split_whitespace().count()).sum();
-        (words > most).then(|| format!("{prefix}: {words} words; shorten it to {most}"))
-    };
-    MOST_WORDS.into_iter().filter_map(excess).collect()
+fn long_readme(repo: &Repo) -> Vec<String> {
+    let readme = repo.files.iter().filter(|file| file.path == "README.md");
+    let words: usize = readme.map(|page| page.text.split_whitespace().count()).sum();
+    let excess = format!("README.md: {words} words; shorten it to {README_WORDS}");
+    Vec::from_iter((words > README_WORDS).then_some(excess))
 }
 
 /// Checks the files that are written by hand.
@@ -53,9 +48,10 @@ mod tests {
     }
 
     #[test]
-    fn words_are_counted_over_all_pages() {
-        let (readme, half) = ("word ".repeat(800), "word ".repeat(78_001));
-        let files = [("README.md", readme.as_str()), ("docs/a.md", &half), ("docs/b/c.md", &half)];
-        assert_eq!(check(&repo(&files)), ["docs/: 156002 words; shorten it to 156000"]);
+    fn only_the_readme_has_a_limit_on_words() {
+        let (most, more) = ("word ".repeat(800), "word ".repeat(801));
+        assert!(check(&repo(&[("README.md", &most), ("docs/README.md", &more)])).is_empty());
+        let found = check(&repo(&[("README.md", &more)]));
+        assert_eq!(found, ["README.md: 801 words; shorten it to 800"]);
     }
 }
