@@ -21,6 +21,7 @@ const FILES: &[&str] = &[
     "rowen/v1/job.proto",
     "rowen/v1/job_steps.proto",
     "rowen/v1/join.proto",
+    "rowen/v1/ledger.proto",
     "rowen/v1/market.proto",
     "rowen/v1/member.proto",
     "rowen/v1/model.proto",
@@ -59,6 +60,7 @@ const PUBLIC: &[&str] = &[
     "LabelRule",
     "Lease",
     "LeaseChange",
+    "LedgerReport",
     "ListBatchesResponse",
     "ListStoredFilesResponse",
     "ListBuyersResponse",
@@ -109,6 +111,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         ".rowen.v1.Price.site",
         "#[serde(skip_serializing_if = \"String::is_empty\")]",
     );
+    builder.field_attribute(".rowen.v1.LedgerRow.sums", "#[serde(flatten)]");
     // These fields only take a message apart for display, and are not a part of the JSON interface.
     for field in ["DryRunRejection.parts", "Reason.parts", "Replica.reason_parts"] {
         builder.field_attribute(format!(".rowen.v1.{field}"), "#[serde(skip)]");

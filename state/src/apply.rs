@@ -16,7 +16,7 @@ use crate::{
     command::{Command, Entry},
     commerce::{Commerce, hosting::Hosting, partitions::Partitions},
     model::{
-        Answer, Earlier, Outcome, Replan, Reply, RequestId, Standing, guard::NoMessages,
+        Answer, Earlier, Feature, Outcome, Replan, Reply, RequestId, Standing, guard::NoMessages,
         reasons::Refusal, requests::Seen,
     },
     scheduler::{
@@ -208,7 +208,11 @@ impl Cluster {
             Command::Restore(command) => command.apply(self).map(|()| Reply::Done),
             Command::Power(command) => Ok(command.apply(self).map(|()| Reply::Done)?),
             Command::Accounts(command) => Ok(command.apply(self).map(|()| Reply::Done)?),
-            Command::Team(command) => command.apply(self, &entry.principal),
+            Command::Team(command) => {
+                let answer = command.apply(self, &entry.principal)?;
+                Commerce::follow_teams(self, command.only_user());
+                Ok(answer)
+            }
             Command::Idle(report) => self.report_idle(report, outcome),
             Command::MailSent(number) => self.mail_sent(*number),
             Command::DeployFiller(spec) => self.deploy_filler(spec, &entry.principal, outcome),
@@ -236,12 +240,23 @@ impl Cluster {
             Command::RaiseVersion { to, asked } => {
                 let answer = self.raise_version(*to, asked)?;
                 Commerce::replace_due_peer_keys(self, outcome);
+                if *to == Feature::Ledger.since() {
+                    self.push_idle_thresholds(outcome);
+                }
                 Ok(answer)
             }
             Command::SetTiming { timing, granted } => self.set_timing(*timing, *granted),
             Command::SettleTiming { since } => self.settle_timing(*since),
             Command::SetHealth(reports) => self.set_health(reports, outcome),
-            Command::SetQueue(spec) => self.set_queue(spec),
+            Command::SetQueue(spec) => {
+                let threshold =
+                    |this: &Self| this.policies(&spec.name).idle_rules().threshold_percent;
+                let (before, answer) = (threshold(self), self.set_queue(spec));
+                if threshold(self) != before {
+                    self.push_idle_thresholds(outcome);
+                }
+                answer
+            }
             Command::RemoveQueue(name) => self.remove_queue(name),
             Command::Reserve(spec) => self.reserve(spec, outcome),
             Command::CancelReservation(name) => self.cancel_reservation(name),
@@ -254,7 +269,13 @@ impl Cluster {
                 self.add_token(*secret, token).inspect(|_| Commerce::end_token_waiver(self, token))
             }
             Command::BindUser(binding) => self.bind_user(binding),
-            Command::ReleaseUser { tenant, user } => self.release_user(tenant, user),
+            Command::ReleaseUser { tenant, user } => {
+                let answer = self.release_user(tenant, user)?;
+                if tenant.is_none() {
+                    Commerce::forget_person(self, user);
+                }
+                Ok(answer)
+            }
             Command::SetReplicaSettings { id, settings } => {
                 self.set_replica_settings(*id, settings, outcome)
             }

@@ -20,7 +20,7 @@ use crate::{
         Table, requests::Requests,
     },
     scheduler::{
-        accounting::{Tenant, UsageKey, gpu_hours::Load},
+        accounting::{Ledger, Tenant, UsageKey, gpu_hours::Load},
         care::CareState,
         fillers::Filler,
         goodput::GoodputRow,
@@ -73,6 +73,7 @@ pub struct Cluster {
     pub(crate) goodput: Table<(u64, u128), GoodputRow>,
     pub(crate) budgets: Table<LimitScope, BudgetCounter>,
     pub(crate) teams: Teams,
+    pub(crate) ledger: Ledger,
     pub(crate) derived: Derived,
 }
 
@@ -122,6 +123,7 @@ impl Cluster {
                 guests: Default::default(),
                 sites: Default::default(),
                 power: Default::default(),
+                unindexed: Default::default(),
             },
             nodes: Table::new(1),
             jobs: Table::new(2),
@@ -144,6 +146,7 @@ impl Cluster {
             goodput: Table::new(25),
             budgets: Table::new(60),
             teams: Teams::from_rows(Default::default(), FIRST_VERSION),
+            ledger: Ledger::from_rows(Default::default(), FIRST_VERSION),
             derived: Derived {
                 access_hash: Access::default().hash(FIRST_VERSION),
                 ..Derived::empty(&fabric, FIRST_VERSION)

@@ -327,7 +327,14 @@ impl Command {
     /// For 0.6.0: the feature of the open version that the command needs, if any. Replicas of that release cannot read
     /// such a command. Earlier features need no entry, because no release wrote a command that its cluster lacked.
     pub(crate) fn needs(&self) -> Option<Feature> {
-        let shares_logs = |spec: &JobSpec| *spec.control.shares_logs;
+        let serves_teams = |spec: &FillerSpec| {
+            spec.serving.serve.as_ref().is_some_and(|serve| !serve.teams.is_empty())
+        };
+        let of_job = |spec: &JobSpec| match &*spec.control {
+            control if *control.shares_logs => Some(Feature::SharedLogs),
+            control if *control.idle_start_ms > 0 => Some(Feature::IdleRules),
+            _ => spec.team.as_ref().map(|_| Feature::Teams),
+        };
         Some(match self {
             Command::Sources(_)
             | Command::ChangeFiller { edit: FillerEdit::RestartWith(_), .. } => {
@@ -340,19 +347,22 @@ impl Command {
                 Feature::SourceVersions
             }
             Command::ShareLogs(_) => Feature::SharedLogs,
-            Command::SubmitJob(spec) if shares_logs(spec) => Feature::SharedLogs,
-            Command::SubmitJobs(all) if all.iter().any(|one| shares_logs(&one.spec)) => {
-                Feature::SharedLogs
+            Command::SubmitJob(spec) => of_job(spec)?,
+            Command::Pods(PodCommand::Replace(_, spec)) => of_job(spec)?,
+            Command::SubmitJobs(all) => all.iter().find_map(|one| of_job(&one.spec))?,
+            Command::SetQueue(spec) if *spec.policy.idle != Default::default() => {
+                Feature::IdleRules
             }
-            Command::Pods(PodCommand::Replace(_, spec)) if shares_logs(spec) => Feature::SharedLogs,
+            Command::DeployFiller(spec) if serves_teams(spec) => Feature::TeamModels,
+            Command::ChangeFiller { edit: FillerEdit::Canary(spec), .. } if serves_teams(spec) => {
+                Feature::TeamModels
+            }
+            Command::Hosting(command) if matches!(**command, Hosting::CreatePersonalKey { .. }) => {
+                Feature::TeamModels
+            }
             Command::Accounts(_) => Feature::Accounts,
             Command::Team(_) => Feature::Teams,
             Command::SetQueue(spec) if !spec.members.is_empty() => Feature::Teams,
-            Command::SubmitJob(spec) if spec.team.is_some() => Feature::Teams,
-            Command::SubmitJobs(all) if all.iter().any(|one| one.spec.team.is_some()) => {
-                Feature::Teams
-            }
-            Command::Pods(PodCommand::Replace(_, spec)) if spec.team.is_some() => Feature::Teams,
             Command::Joining(
                 Joining::Service(..)
                 | Joining::AddToken(_, JoinToken { admits: Admits::Service(_), .. }),

@@ -119,6 +119,7 @@ macro_rules! say {
         $crate::messages::Told::new($code, fields, format!($sentence))
     }};
 }
+use crate::model::Since;
 use crate::{
     Cluster,
     messages::stored::for_reader,
@@ -282,14 +283,37 @@ impl<'a> Words<'a> {
                     attempt = *attempt,
                 );
             }
-            Note::IdleWarning { idle_s, deadline_ms: None } => {
+            Note::IdleWarning { idle_s, deadline_ms: None, part: Since(Some((idle, gpus))) } => {
+                return say!(
+                    "partly_idle_warning",
+                    "{idle_gpus} of {gpus} GPUs have been idle for {idle_s} s",
+                    idle_gpus = *idle,
+                    gpus = *gpus,
+                    idle_s = *idle_s
+                );
+            }
+            Note::IdleWarning {
+                idle_s,
+                deadline_ms: Some(deadline_ms),
+                part: Since(Some((idle, gpus))),
+            } => {
+                return say!(
+                    "partly_idle_deadline",
+                    "{idle_gpus} of {gpus} GPUs have been idle for {idle_s} s; the queue cancels the job at {deadline} unless it uses them",
+                    idle_gpus = *idle,
+                    gpus = *gpus,
+                    idle_s = *idle_s,
+                    deadline = why::time(*deadline_ms),
+                );
+            }
+            Note::IdleWarning { idle_s, deadline_ms: None, .. } => {
                 return say!(
                     "idle_warning",
                     "all GPUs have been idle for {idle_s} s",
                     idle_s = *idle_s
                 );
             }
-            Note::IdleWarning { idle_s, deadline_ms: Some(deadline_ms) } => {
+            Note::IdleWarning { idle_s, deadline_ms: Some(deadline_ms), .. } => {
                 return say!(
                     "idle_deadline",
                     "all GPUs have been idle for {idle_s} s; the queue cancels the job at {deadline} unless it uses one",

@@ -14,6 +14,7 @@ pub(crate) mod outcome;
 pub(crate) mod pages;
 pub(crate) mod positional;
 pub(crate) mod principal;
+pub(crate) mod rate_limits;
 pub mod reasons;
 pub(crate) mod requests;
 pub(crate) mod rules;
@@ -40,6 +41,7 @@ pub use self::job_changes::{
 };
 pub use self::outcome::{Effect, Outcome, Record, Replan, Reply, SegmentFile};
 pub use self::principal::{Principal, Standing, user_of};
+pub use self::rate_limits::RateLimits;
 pub use self::requests::RequestId;
 pub use self::rules::{FieldError, Unit, Wrong};
 pub use self::since::Since;

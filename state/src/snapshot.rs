@@ -22,7 +22,7 @@ use crate::{
         requests::{ClientRow, Requests},
     },
     scheduler::{
-        accounting::{Tenant, UsageKey, gpu_hours::Load},
+        accounting::{Ledger, Tenant, UsageKey, days::LedgerRows, gpu_hours::Load},
         care::{CareRows, CareState},
         fillers::Filler,
         goodput::GoodputRow,
@@ -70,6 +70,7 @@ pub(crate) struct Snapshot {
     pub(crate) partitions: Since<6, PartitionRows>,
     pub(crate) budgets: Since<7, Vec<BudgetCounter>>,
     pub(crate) teams: Since<8, TeamRows>,
+    pub(crate) ledger: Since<8, LedgerRows>,
 }
 
 /// Why bytes cannot be used as a snapshot.
@@ -134,6 +135,7 @@ impl Cluster {
             partitions: Since(self.commerce.partitions.rows()),
             budgets: Since(self.budgets.values().cloned().collect()),
             teams: Since(self.teams.rows()),
+            ledger: Since(self.ledger.rows()),
         };
         Ok(codec::encode(self.meta.version, snapshot)?)
     }
@@ -169,6 +171,7 @@ impl Cluster {
         fill(&mut cluster.budgets, snapshot.budgets.0, version, BudgetCounter::key);
         cluster.commerce.hosted = Hosted::from_rows(snapshot.hosted.0, version);
         cluster.teams = Teams::from_rows(snapshot.teams.0, version);
+        cluster.ledger = Ledger::from_rows(snapshot.ledger.0, version);
         cluster.care = CareState::from_rows(snapshot.care.0, version);
         cluster.commerce.partitions = Partitions::from_rows(snapshot.partitions.0, version);
         cluster.commerce.market = Arc::new(snapshot.market);

@@ -16,6 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rowen_topology::DomainId;
 
+use crate::scheduler::accounting::Ledger;
 use crate::{
     Cluster,
     commerce::market::LeasePhase,
@@ -584,6 +585,10 @@ impl Cluster {
                 });
             }
         }
+        let stale = Ledger::stale_node(self);
+        findings.check(stale.is_none(), Check::TimeAddsUp, || {
+            format!("the ledger has old classes for {stale:?}")
+        });
         let (had, said) = (self.had_milli(self.allocations.values()), self.last_load_milli());
         let recorded = !self.has(Earlier::LoadHistory) || had == said;
         findings

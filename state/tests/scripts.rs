@@ -660,6 +660,7 @@ fn job_spec(name: &str, options: &Options<'_>) -> JobSpec {
 
 fn filler_spec(name: &str, options: &Options<'_>) -> FillerSpec {
     let serve = options.text("serve").map(|model| Serve {
+        teams: Default::default(),
         model: model.into(),
         engine: Engine::Vllm,
         autoscale: None,

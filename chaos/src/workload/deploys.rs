@@ -65,7 +65,14 @@ fn serve(rng: &mut Rng) -> Serve {
     let autoscale = rng
         .chance(60)
         .then(|| Autoscale { idle_ms: rng.between(5_000, 120_000), keep_warm: None.into() });
-    Serve { model: MODEL.into(), engine: Engine::Vllm, autoscale, concurrency: 4, tenant: None }
+    Serve {
+        model: MODEL.into(),
+        engine: Engine::Vllm,
+        autoscale,
+        concurrency: 4,
+        tenant: None,
+        teams: Default::default(),
+    }
 }
 
 fn serving(cluster: &Cluster, rng: &mut Rng) -> Serving {

@@ -109,6 +109,7 @@ calls! {
         set_queue(SetQueueRequest, request) -> SetQueueResponse;
         list_queues(ListQueuesRequest) -> ListQueuesResponse;
         list_limits(ListLimitsRequest) -> ListLimitsResponse;
+        get_ledger(GetLedgerRequest) -> LedgerReport;
         get_report(GetReportRequest) -> UsageReport;
         remove_queue(RemoveQueueRequest, request) -> RemoveQueueResponse;
     }

@@ -187,11 +187,16 @@ pub(crate) enum Verb {
     /// A GPU can be sold if no training job uses or reserves it.
     #[command(after_help = "Example:\n  rowen inventory --for 6h,1d")]
     Inventory(InventoryArgs),
-    /// Report GPU usage, waiting time and goodput by user, queue and month.
+    /// Report where the GPU time went, or the waiting time and goodput of jobs.
     ///
-    /// Goodput is the productive share of a job's GPU time. The rest is spent starting, lost since the last checkpoint,
+    /// With --since, it shows all GPU time by day: jobs, fillers, sales, idle and down. It also shows the tokens served,
+    /// and the GPUs that jobs held without using them.
+    ///
+    /// Otherwise, it shows jobs by month. Goodput is the productive share of a job's GPU time. The rest is spent starting, lost since the last checkpoint,
     /// or spent waiting to restart. Use -o wide to see the causes. Tenants see only their own jobs.
-    #[command(after_help = "Example:\n  rowen report --by queue --month 2026-12")]
+    #[command(
+        after_help = "Example:\n  rowen report --since 7d\n  rowen report --since 30d --by team\n  rowen report --by queue --month 2026-12"
+    )]
     Report(ReportArgs),
     /// Show the nodes that can be leased, now and later.
     #[command(after_help = "Example:\n  rowen offers")]

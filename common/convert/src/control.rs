@@ -33,6 +33,7 @@ pub(super) fn control_from_proto(spec: &v1::JobSpec) -> Result<Control, FieldErr
         tolerance_ms: spec.tolerance_ms.into(),
         no_tolerance: (spec.no_tolerance && spec.tolerance_ms == 0).into(),
         failure_notice_ms: spec.failure_notice_ms.into(),
+        idle_start_ms: spec.idle_start_ms.into(),
         shares_logs: spec.share_logs.into(),
         checkpoint_resets_restarts: spec.checkpoint_resets_restarts.into(),
         checkpoint_on_notice: spec.checkpoint_on_notice.into(),

@@ -96,6 +96,7 @@ fn serve_from_proto(serve: v1::Serve) -> Result<Serve, FieldError> {
         autoscale: serve.autoscale.map(autoscale),
         concurrency: given(serve.concurrency).unwrap_or(engine.usual_concurrency()),
         tenant: given(serve.tenant),
+        teams: serve.teams.into(),
     })
 }
 

@@ -28,6 +28,9 @@ pub(super) struct ServeFile {
     /// Serve only this tenant's requests. Default: serve every tenant.
     #[schemars(regex(pattern = NAME_PATTERN))]
     tenant: Option<String>,
+    /// Open the model to these teams and the teams below them, or to all with `["*"]`. It then has no price, and is never offered to buyers.
+    #[schemars(length(min = 1))]
+    teams: Option<Vec<String>>,
 }
 
 /// An inference engine that gateways support.
@@ -72,6 +75,10 @@ impl ServeFile {
             ("serve.concurrency", self.concurrency.map(u64::from)),
         ]);
         problems.extend(empty(&[("serve.tenant", &self.tenant)]));
+        let is_closed = self.teams.as_ref().is_some_and(Vec::is_empty);
+        problems.extend(is_closed.then(|| {
+            Problem::new("serve.teams", "is empty; list a team, or use [\"*\"] for all teams")
+        }));
         problems
     }
 
@@ -91,6 +98,7 @@ impl ServeFile {
             autoscale: self.autoscale.0.map(autoscale),
             concurrency: self.concurrency.unwrap_or(0),
             tenant: self.tenant.unwrap_or_default(),
+            teams: self.teams.unwrap_or_default(),
         }
     }
 }

@@ -276,6 +276,8 @@ pub struct UsageView {
     /// The indexes of the GPUs that have been idle for an hour. Omitted if there are none.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub idle_gpus: Vec<u32>,
+    /// The GPU time that was allocated but idle. Null if it was not measured.
+    pub wasted_gpu_ms: Option<u64>,
 }
 
 impl UsageView {
@@ -286,7 +288,21 @@ impl UsageView {
             gpu_load_percent: usage.gpu_load_sum.checked_div(usage.gpu_samples),
             peak_gpu_memory_mib: some(usage.peak_gpu_memory_mib),
             idle_gpus: usage.idle_gpus.clone(),
+            wasted_gpu_ms: (usage.active_gpu_ms > 0 || usage.idle_gpu_ms > 0)
+                .then_some(usage.idle_gpu_ms),
         }
+    }
+}
+
+impl JobView {
+    /// The GPU time that the job held but did not use, such as `2.5 GPU-h (40%)`. `None` if there is none.
+    pub fn wasted_text(&self) -> Option<String> {
+        let wasted_ms = some(self.usage.as_ref()?.wasted_gpu_ms?)?;
+        Some(format!(
+            "{} ({}%)",
+            crate::words::gpu_time(wasted_ms),
+            100 * wasted_ms / self.gpu_ms.max(wasted_ms)
+        ))
     }
 }
 

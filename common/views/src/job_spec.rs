@@ -67,6 +67,9 @@ pub struct JobSpecView {
     /// Whether everybody who can view the job can read its logs. Omitted if false.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub share_logs: bool,
+    /// How long each attempt may be idle before the queue's idle limits begin to count. Omitted if it is not set.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub idle_start_ms: Option<u64>,
     /// Whether the job saves a checkpoint on notice. Omitted if neither the job nor its queue has set it.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "bool")]
@@ -155,6 +158,7 @@ impl JobSpecView {
             failure_notice_ms,
             checkpoint_resets_restarts,
             share_logs,
+            idle_start_ms,
             checkpoint_on_notice,
             cache,
             restarts,
@@ -231,6 +235,7 @@ impl JobSpecView {
             failure_notice_ms: *failure_notice_ms,
             tolerance_ms: some(*tolerance_ms).or(no_tolerance.then_some(0)),
             share_logs: *share_logs,
+            idle_start_ms: some(*idle_start_ms),
             checkpoint_resets_restarts: *checkpoint_resets_restarts,
             checkpoint_on_notice: *checkpoint_on_notice,
             cache: cache.clone(),

@@ -37,6 +37,7 @@ mod inventory;
 pub mod invoice;
 mod job;
 mod job_spec;
+pub mod ledger;
 mod limits;
 mod local;
 mod log;

@@ -173,10 +173,16 @@ pub struct QueuePolicyView {
     pub allow_accounts: Vec<String>,
     /// The tenants and accounting labels whose jobs are rejected.
     pub deny_accounts: Vec<String>,
-    /// A job is warned when all of its GPUs have been idle for this long.
+    /// A job is warned when it has been idle for this long.
     pub idle_warn_ms: Option<u64>,
-    /// A job is canceled when all of its GPUs have been idle for this long.
+    /// A job is canceled when it has been idle for this long.
     pub idle_stop_ms: Option<u64>,
+    /// A GPU is idle while its utilization is at most this. Null stands for 0.
+    pub idle_threshold_percent: Option<u64>,
+    /// A job is idle while at least this share of its GPUs is. Null stands for 100.
+    pub idle_gpus_percent: Option<u64>,
+    /// The longest `idle_start` that a job can request.
+    pub max_idle_start_ms: Option<u64>,
     /// New jobs with at most this many GPUs have `checkpoint_on_notice` by default.
     pub checkpoint_on_notice_gpus: Option<u32>,
 }
@@ -194,6 +200,9 @@ impl QueuePolicyView {
             deny_accounts: policy.deny_accounts,
             idle_warn_ms: some(policy.idle_warn_ms),
             idle_stop_ms: some(policy.idle_stop_ms),
+            idle_threshold_percent: some(policy.idle_threshold_percent.into()),
+            idle_gpus_percent: some(policy.idle_gpus_percent.into()),
+            max_idle_start_ms: some(policy.max_idle_start_ms),
             checkpoint_on_notice_gpus: Some(policy.checkpoint_on_notice_gpus)
                 .filter(|gpus| *gpus > 0),
         }

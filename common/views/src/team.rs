@@ -50,6 +50,10 @@ pub struct TeamView {
     pub model_limits: BTreeMap<String, u64>,
     /// The most GPUs of one user.
     pub user_limit_gpus: Option<u64>,
+    /// The requests per minute that the members' API keys may send together.
+    pub requests_per_minute: Option<u64>,
+    /// The tokens per minute that they may use together.
+    pub tokens_per_minute: Option<u64>,
     /// The limits on the number, size and GPU-hours of its jobs.
     pub limits: QueueLimitsView,
     /// The GPUs in use.
@@ -89,6 +93,8 @@ impl TeamView {
             limit_gpus: account.limit_gpus,
             model_limits: of_models.collect(),
             user_limit_gpus: account.user_limit_gpus,
+            requests_per_minute: team.token_limits.and_then(|own| own.requests_per_minute),
+            tokens_per_minute: team.token_limits.and_then(|own| own.tokens_per_minute),
             limits: account.limits,
             used_gpus: account.used_gpus + account.extra_gpus,
             spent_gpu_ms: account.spent_gpu_ms,

@@ -44,6 +44,24 @@ pub fn gpu_time(gpu_ms: u64) -> String {
     }
 }
 
+/// The buyer of a key, or for a personal key its owner and its team: `ann (team nlp)`.
+pub fn key_owner(key: &rowen_api::v1::ApiKey) -> String {
+    if key.team.is_empty() {
+        key.tenant.clone()
+    } else {
+        format!("{} (team {})", key.member, key.team)
+    }
+}
+
+/// The teams that can call a model: `all teams`, `team nlp` or `teams nlp, vision`.
+pub fn teams(names: &[String]) -> String {
+    match names {
+        _ if names.iter().any(|name| name == "*") => "all teams".to_owned(),
+        [only] => format!("team {only}"),
+        _ => format!("teams {}", names.join(", ")),
+    }
+}
+
 /// GPU time in one unit, so that amounts can be compared: `1,200.50 GPU-hours`.
 pub fn gpu_hours(gpu_ms: u64) -> String {
     format!("{} GPU-hours", gpu_hours_number(gpu_ms))

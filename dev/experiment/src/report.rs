@@ -177,6 +177,12 @@ impl Report {
         }
     }
 
+    /// Like [`Report::finish`], without the figures.
+    pub fn finish_briefly(&self) -> ExitCode {
+        let _ = writeln!(stdout(), "{}", self.verdict().trim_start());
+        if self.ok { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    }
+
     fn table(&self) -> String {
         let mut table = Table::new();
         table.load_style(presets::NOTHING);
@@ -191,7 +197,11 @@ impl Report {
             let (value, unit) = (figure.value.to_string(), figure.unit.to_string());
             table.add_row([figure.name.to_string(), figure.case.clone(), value, unit, beside, bar]);
         }
-        let mut text = format!("{}\n", table);
+        format!("{table}\n{}", self.verdict())
+    }
+
+    fn verdict(&self) -> String {
+        let mut text = String::new();
         // Checks that held were printed when they did.
         for check in self.checks.iter().filter(|check| !check.ok) {
             text.push_str(&format!("\nFAILED {}: {}", check.name, check.detail));

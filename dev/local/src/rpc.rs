@@ -88,6 +88,7 @@ impl Rpc {
         settings: v1::KeySettings,
     ) -> Result<v1::CreatedKey, Status> {
         let request = v1::CreateKeyRequest {
+            team: String::new(),
             request: Some(self.request_id()),
             tenant: tenant.to_owned(),
             name: name.to_owned(),
@@ -104,6 +105,13 @@ impl Rpc {
 
     fn job_service(&self) -> JobServiceClient {
         JobServiceClient::new(self.channel.clone()).max_decoding_message_size(64 << 20)
+    }
+
+    /// Where the GPU time since yesterday went.
+    pub async fn ledger(&self) -> Result<v1::LedgerReport, Status> {
+        let request = v1::GetLedgerRequest { since: "yesterday".into(), ..Default::default() };
+        let mut client = v1::queue_service_client::QueueServiceClient::new(self.channel.clone());
+        Ok(client.get_ledger(request).await?.into_inner())
     }
 
     /// What the cluster says of itself.

@@ -28,6 +28,7 @@ pub(crate) fn served(name: &str, model: &str, min: u32, max: u32) -> FillerSpec 
     let mut spec = FillerSpec { name: name.into(), ..web("a", min, max) };
     let autoscale = Some(Autoscale { idle_ms: IDLE_S * 1_000, keep_warm: None.into() });
     *spec.serving.serve = Some(Serve {
+        teams: Default::default(),
         model: model.into(),
         engine: Engine::Vllm,
         autoscale,

@@ -281,6 +281,7 @@ fn the_idle_limit_cancels_a_job_that_is_still_starting() {
                 job: id,
                 attempt: 1,
                 idle_ms: hours * HOUR_MS,
+                part: None.into(),
             }));
         }
         world.run();

@@ -29,6 +29,7 @@ fn names<const N: usize>(all: [&str; N]) -> std::collections::BTreeSet<String> {
 fn set(world: &mut World, name: &str, members: &[&str], change: impl FnOnce(&mut TeamSettings)) {
     let members = Some(members.iter().map(|name| (*name).to_owned()).collect());
     let mut settings = TeamSettings {
+        token_limits: None,
         account: QueueSpec::named(name),
         queue: None,
         members,

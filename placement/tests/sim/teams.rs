@@ -46,8 +46,14 @@ pub(crate) fn draw(rng: &mut Workload, has_limits: bool) -> Vec<QueueSpec> {
 }
 
 pub(crate) fn set(account: QueueSpec) -> Command {
-    let settings =
-        TeamSettings { account, queue: None, members: None, leads: None, guarantee_gpus: None };
+    let settings = TeamSettings {
+        token_limits: None,
+        account,
+        queue: None,
+        members: None,
+        leads: None,
+        guarantee_gpus: None,
+    };
     Command::Team(TeamCommand::Set(Box::new(settings)))
 }
 

@@ -579,10 +579,10 @@ class Api:
         """Submit a job file or a batch script.
 
         Body: after, any_site, array, begin, below_min, cache, checkpoint_interval, checkpoint_on_notice,
-          checkpoint_resets_restarts, command, container, env, error, failure_notice, grow_after, hold, keep_waiting,
-          kind, min_workers, move_after, name, nodes, notice, on_time_limit, output, preemptible, priority,
-          processes_per_worker, progress, queue, ranks, resources, restarts, roles, share_logs, signal, team, tenant,
-          time_limit, tolerance, topology, until, workers, working_dir.
+          checkpoint_resets_restarts, command, container, env, error, failure_notice, grow_after, hold, idle_start,
+          keep_waiting, kind, min_workers, move_after, name, nodes, notice, on_time_limit, output, preemptible,
+          priority, processes_per_worker, progress, queue, ranks, resources, restarts, roles, share_logs, signal, team,
+          tenant, time_limit, tolerance, topology, until, workers, working_dir.
         Query: batch.
         Result: id, index, reason, state.
         """
@@ -753,17 +753,18 @@ class Api:
         """List API keys, oldest first.
 
         Query: all, tenant, cursor, limit.
-        Result: budget, created_unix_ms, expires_unix_ms, hint, id, inference_only, last_used_unix_ms, limits, member,
-          models, name, no_wait, sites, spent_month_micros, spent_today_micros, state, tenant, used.
+        Result: budget, created_unix_ms, ends_unix_ms, expires_unix_ms, hint, id, inference_only, last_used_unix_ms,
+          limits, member, models, name, no_wait, sites, spent_month_micros, spent_today_micros, state, team, tenant,
+          used.
         """
         return self._http.pages(path("keys"), "keys", query)
 
     def create_key(self, body: t.NewKeyRequest | File | None = None, *, idempotency_key: Key = None) -> t.CreatedKey:
         """Create an API key, and return its secret.
 
-        Body: budget, expires, inference_only, models, name, no_wait, requests_per_minute, sites, tenant,
+        Body: budget, expires, inference_only, models, name, no_wait, requests_per_minute, sites, team, tenant,
           tokens_per_minute.
-        Result: key, secret.
+        Result: key, secret, warnings.
         """
         return cast(t.CreatedKey, self._http.write("POST", path("keys"), body_of(body), idempotency_key, {}))
 
@@ -771,8 +772,9 @@ class Api:
         """Show an API key and its use.
 
         Query: tenant.
-        Result: budget, created_unix_ms, expires_unix_ms, hint, id, inference_only, last_used_unix_ms, limits, member,
-          models, name, no_wait, sites, spent_month_micros, spent_today_micros, state, tenant, used.
+        Result: budget, created_unix_ms, ends_unix_ms, expires_unix_ms, hint, id, inference_only, last_used_unix_ms,
+          limits, member, models, name, no_wait, sites, spent_month_micros, spent_today_micros, state, team, tenant,
+          used.
         """
         return cast(t.ApiKey, self._http.get(path("keys", key), query))
 
@@ -783,8 +785,9 @@ class Api:
 
         Body: budget, expires, inference_only, models, no_wait, requests_per_minute, sites, tokens_per_minute.
         Query: tenant.
-        Result: budget, created_unix_ms, expires_unix_ms, hint, id, inference_only, last_used_unix_ms, limits, member,
-          models, name, no_wait, sites, spent_month_micros, spent_today_micros, state, tenant, used.
+        Result: budget, created_unix_ms, ends_unix_ms, expires_unix_ms, hint, id, inference_only, last_used_unix_ms,
+          limits, member, models, name, no_wait, sites, spent_month_micros, spent_today_micros, state, team, tenant,
+          used.
         """
         return cast(t.ApiKey, self._http.write("PATCH", path("keys", key), body_of(body), idempotency_key, query))
 
@@ -794,8 +797,9 @@ class Api:
         """Reactivate a key that a restore suspended.
 
         Query: tenant.
-        Result: budget, created_unix_ms, expires_unix_ms, hint, id, inference_only, last_used_unix_ms, limits, member,
-          models, name, no_wait, sites, spent_month_micros, spent_today_micros, state, tenant, used.
+        Result: budget, created_unix_ms, ends_unix_ms, expires_unix_ms, hint, id, inference_only, last_used_unix_ms,
+          limits, member, models, name, no_wait, sites, spent_month_micros, spent_today_micros, state, team, tenant,
+          used.
         """
         return cast(t.ApiKey, self._http.write(
             "POST", path("keys", key, "confirm"), body_of(body), idempotency_key, query
@@ -807,8 +811,9 @@ class Api:
         """Revoke an API key.
 
         Query: tenant.
-        Result: budget, created_unix_ms, expires_unix_ms, hint, id, inference_only, last_used_unix_ms, limits, member,
-          models, name, no_wait, sites, spent_month_micros, spent_today_micros, state, tenant, used.
+        Result: budget, created_unix_ms, ends_unix_ms, expires_unix_ms, hint, id, inference_only, last_used_unix_ms,
+          limits, member, models, name, no_wait, sites, spent_month_micros, spent_today_micros, state, team, tenant,
+          used.
         """
         return cast(t.ApiKey, self._http.write(
             "POST", path("keys", key, "revoke"), body_of(body), idempotency_key, query
@@ -909,6 +914,15 @@ class Api:
         return cast(t.Lease, self._http.write(
             "POST", path("leases", lease, "keys"), body_of(body), idempotency_key, {}
         ))
+
+    def get_ledger(self, **query: Unpack[t.GetLedgerQuery]) -> t.LedgerReport:
+        """Report where the GPU time of some days went.
+
+        Query: by, gpu_model, queue, since, site, team, tenant, until, user.
+        Result: has_all_time, recorded_since_unix_ms, recorded_until_unix_ms, rows, since, total, until, warnings,
+          wasted_by_team, wasted_by_user.
+        """
+        return cast(t.LedgerReport, self._http.get(path("ledger"), query))
 
     def list_limits(self, **query: Unpack[t.ListLimitsQuery]) -> t.LimitListView:
         """List the limits on jobs and GPU-hours, and what is left of them.
@@ -1219,10 +1233,10 @@ class Api:
         """Preview a job's placement without submitting it.
 
         Body: after, any_site, array, begin, below_min, cache, checkpoint_interval, checkpoint_on_notice,
-          checkpoint_resets_restarts, command, container, env, error, failure_notice, grow_after, hold, keep_waiting,
-          kind, min_workers, move_after, name, nodes, notice, on_time_limit, output, preemptible, priority,
-          processes_per_worker, progress, queue, ranks, resources, restarts, roles, share_logs, signal, team, tenant,
-          time_limit, tolerance, topology, until, workers, working_dir.
+          checkpoint_resets_restarts, command, container, env, error, failure_notice, grow_after, hold, idle_start,
+          keep_waiting, kind, min_workers, move_after, name, nodes, notice, on_time_limit, output, preemptible,
+          priority, processes_per_worker, progress, queue, ranks, resources, restarts, roles, share_logs, signal, team,
+          tenant, time_limit, tolerance, topology, until, workers, working_dir.
         Query: batch.
         Result: fits_by_eviction, fits_now, index, leases, planned_start_unix_ms, preempted_unix_ms, reason, span,
           spare_nodes, spec, start_in_ms, tasks, victims, why.
@@ -1317,10 +1331,10 @@ class Api:
 
         Body: allow_accounts, budget, by_model, checkpoint_on_notice_gpus, default_cpus_per_gpu, default_mem_per_cpu,
           default_mem_per_gpu, default_mem_per_node, default_time, deny_accounts, for_user, guarantee_gpus,
-          guaranteed_shapes, idle_stop, idle_warn, lend_gpus, limit_gpus, max_job_gpus, max_job_nodes, max_priority,
-          max_running, max_submitted, max_time, max_tolerance, members, min_run, nodes, order, over_budget, parent,
-          preempts, replica_value, tenant, user_budget, user_limit_gpus, user_limits, user_max_running,
-          user_max_submitted, weight.
+          guaranteed_shapes, idle_share, idle_stop, idle_threshold, idle_warn, lend_gpus, limit_gpus, max_idle_start,
+          max_job_gpus, max_job_nodes, max_priority, max_running, max_submitted, max_time, max_tolerance, members,
+          min_run, nodes, order, over_budget, parent, preempts, replica_value, tenant, user_budget, user_limit_gpus,
+          user_limits, user_max_running, user_max_submitted, weight.
         Result: index, queue.
         """
         return cast(t.QueueChangedView, self._http.write(
@@ -1401,8 +1415,8 @@ class Api:
 
         Query: mine, user, cursor, limit.
         Result: guarantee_gpus, is_default, is_member, jobs_queued, jobs_running, leads, limit_gpus, limits,
-          may_change_members, members, model_limits, name, parent, queue, spent_gpu_ms, usage, used_gpus,
-          user_limit_gpus, users, weight.
+          may_change_members, members, model_limits, name, parent, queue, requests_per_minute, spent_gpu_ms,
+          tokens_per_minute, usage, used_gpus, user_limit_gpus, users, weight.
         """
         return self._http.pages(path("teams"), "teams", query)
 
@@ -1421,8 +1435,8 @@ class Api:
         """Show a team.
 
         Result: guarantee_gpus, is_default, is_member, jobs_queued, jobs_running, leads, limit_gpus, limits,
-          may_change_members, members, model_limits, name, parent, queue, spent_gpu_ms, usage, used_gpus,
-          user_limit_gpus, users, weight.
+          may_change_members, members, model_limits, name, parent, queue, requests_per_minute, spent_gpu_ms,
+          tokens_per_minute, usage, used_gpus, user_limit_gpus, users, weight.
         """
         return cast(t.TeamView, self._http.get(path("teams", name), {}))
 
@@ -1432,8 +1446,8 @@ class Api:
         """Create a team, or change its settings.
 
         Body: budget, for_user, guarantee_gpus, leads, limit_gpus, max_job_gpus, max_job_nodes, max_running,
-          max_submitted, members, model, over_budget, parent, queue, replace_tenant, user_budget, user_limit_gpus,
-          user_limits, user_max_running, user_max_submitted, weight.
+          max_submitted, members, model, over_budget, parent, queue, replace_tenant, rpm, tpm, user_budget,
+          user_limit_gpus, user_limits, user_max_running, user_max_submitted, weight.
         Result: index, name, warnings.
         """
         return cast(t.TeamChangedView, self._http.write(
@@ -1624,6 +1638,7 @@ class AsyncApi:
         self.end_lease = awaitable(api.end_lease)
         self.extend_lease = awaitable(api.extend_lease)
         self.change_lease_keys = awaitable(api.change_lease_keys)
+        self.get_ledger = awaitable(api.get_ledger)
         self.list_limits = awaitable(api.list_limits)
         self.get_log_sharing = awaitable(api.get_log_sharing)
         self.set_log_sharing = awaitable(api.set_log_sharing)

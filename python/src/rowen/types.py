@@ -37,6 +37,8 @@ class ApiKey(TypedDict):
 
     budget: The spending limit. Not set if there is none.
     created_unix_ms: When the key was created.
+    ends_unix_ms: When a personal key ends, unless its owner signs in or uses a login node before. Not set if it needs
+      no confirmation.
     expires_unix_ms: When the key expires. Not set if it does not expire.
     hint: The last four characters of the secret.
     id: The ID of the key.
@@ -51,12 +53,14 @@ class ApiKey(TypedDict):
     spent_month_micros: The amount spent in the current UTC month, in millionths of a dollar.
     spent_today_micros: The amount spent in the current UTC day, in millionths of a dollar.
     state: `active`, `expired`, `revoked` or `suspended` (by a restore).
-    tenant: The buyer that pays for the key's requests.
+    team: The team that a personal key is charged to. Its owner is `member`.
+    tenant: The buyer that pays for the key's requests. Empty for a personal key.
     used: The key's use since it was created.
     """
 
     budget: Budget | None
     created_unix_ms: int
+    ends_unix_ms: int | None
     expires_unix_ms: int | None
     hint: str
     id: int
@@ -71,6 +75,7 @@ class ApiKey(TypedDict):
     spent_month_micros: int
     spent_today_micros: int
     state: Literal["active", "expired", "revoked", "suspended"]
+    team: str
     tenant: str
     used: TokenCounts | None
 
@@ -609,10 +614,12 @@ class CreatedKey(TypedDict):
 
     key: The key.
     secret: The value that clients send as their API key. It is shown only once.
+    warnings: Consequences that the caller may not expect.
     """
 
     key: ApiKey | None
     secret: str
+    warnings: list[str]
 
 
 class DeployFillerQuery(TypedDict, total=False):
@@ -1234,6 +1241,33 @@ class GetKeyUsageQuery(TypedDict, total=False):
     tenant: Text | Sequence[Text] | None
 
 
+class GetLedgerQuery(TypedDict, total=False):
+    """The query of `get_ledger`.
+
+    by: Comma-separated columns to group by: `day`, `month`, `tenant`, `team`, `user`, `queue`, `model` or `site`. The
+      default is `day`.
+    gpu_model: Include only GPUs of this model.
+    queue: Include only this queue's jobs.
+    since: The first day in UTC: `YYYY-MM-DD`, `today`, `yesterday`, or a number of days that ends with today, such as
+      `7d`. The default is six days before the last day.
+    site: Include only GPUs in this site.
+    team: Include only the use of this team, and of the teams below it.
+    tenant: Include only this tenant's use.
+    until: The last day. The default is today.
+    user: Include only this user's use.
+    """
+
+    by: Text | Sequence[Text] | None
+    gpu_model: Text | Sequence[Text] | None
+    queue: Text | Sequence[Text] | None
+    since: Text | Sequence[Text] | None
+    site: Text | Sequence[Text] | None
+    team: Text | Sequence[Text] | None
+    tenant: Text | Sequence[Text] | None
+    until: Text | Sequence[Text] | None
+    user: Text | Sequence[Text] | None
+
+
 class GetQuoteResponse(TypedDict):
     """A quote and its alternatives.
 
@@ -1630,6 +1664,7 @@ class HostedModel(TypedDict):
     revisions: The revisions of the instances that accept requests, as receipts name them.
     sites: The sites in which the model currently runs.
     state: `ready`, `starting`, `idle` (scaled to zero), `unavailable` or `unpriced`.
+    teams: The teams whose members can call the model for free, or `*` for all teams. If there are any, no buyer can.
     """
 
     aliases: list[str]
@@ -1641,6 +1676,7 @@ class HostedModel(TypedDict):
     revisions: list[str]
     sites: list[str]
     state: Literal["ready", "starting", "idle", "unavailable", "unpriced"]
+    teams: list[str]
 
 
 _HoursRequired = TypedDict("_HoursRequired", {
@@ -2100,6 +2136,7 @@ _JobInputOptional = TypedDict("_JobInputOptional", {
     "failure_notice": 'Text | None',
     "grow_after": 'Text | None',
     "hold": 'bool',
+    "idle_start": 'Text | None',
     "keep_waiting": 'bool',
     "kind": 'Literal["gang", "batch"]',
     "min_workers": 'int | None',
@@ -2161,6 +2198,8 @@ class JobInput(_JobInputOptional):
     grow_after: Minimum time that an attempt with fewer than all workers runs before a larger attempt replaces it. With
       0s, the job never grows. Default: 10m.
     hold: Submit the job on hold. Use `rowen job release` to allow it to start.
+    idle_start: How long each attempt may leave its GPUs idle, for example to load data, before the queue's idle limits
+      begin to count. The queue sets the maximum.
     keep_waiting: Keep the job queued if its dependencies can no longer be met. By default, the job is canceled.
     kind: Where the command runs.
     min_workers: Minimum number of workers with which the job may start. It can grow later. Default: all workers.
@@ -2273,6 +2312,7 @@ _JobSpecViewOptional = TypedDict("_JobSpecViewOptional", {
     "exclude_nodes": 'str | None',
     "failure_notice_ms": 'int',
     "hold": 'bool',
+    "idle_start_ms": 'int | None',
     "keep_waiting": 'bool',
     "kind": 'str',
     "never_preemptible": 'bool',
@@ -2317,6 +2357,8 @@ class JobSpecView(_JobSpecViewOptional):
     failure_notice_ms: The grace period after a crash, a hang or the loss of a node, unless `notice_ms` is shorter.
       Omitted if the job has none of its own.
     hold: Whether the job was submitted on hold.
+    idle_start_ms: How long each attempt may be idle before the queue's idle limits begin to count. Omitted if it is not
+      set.
     keep_waiting: Whether the job stays queued, instead of being canceled, when a dependency can never be met.
     kind: `batch` or `interactive` if only the first worker runs the command. Omitted for a gang.
     name: The job's name. Names need not be unique.
@@ -2790,6 +2832,147 @@ class LeasedNode(TypedDict):
     ssh_port: int
     ssh_user: str
     state: Literal["promised", "clearing", "handing-over", "ready", "failed", "leaving", "handing-back", "late", "returned"]
+
+
+class LedgerReport(TypedDict):
+    """Where the GPU time of some days went.
+
+    has_all_time: Whether the report has all time of its GPUs, because no tenant, team, user or queue was selected.
+    recorded_since_unix_ms: When the record begins, if that is after the start of the first day. Nothing is known about
+      the time before.
+    recorded_until_unix_ms: When the record ends: the end of the last day, or the time of the latest change of the
+      cluster.
+    rows: One row for each group.
+    since: The first day, as `YYYY-MM-DD` in UTC.
+    total: The sum of all rows. Not set if none of the days is recorded.
+    until: The last day.
+    warnings: The filters that match nothing.
+    wasted_by_team: The five teams whose jobs left the most allocated GPU time idle.
+    wasted_by_user: The same for users.
+    """
+
+    has_all_time: bool
+    recorded_since_unix_ms: int | None
+    recorded_until_unix_ms: int
+    rows: list[LedgerRow]
+    since: str
+    total: LedgerSums | None
+    until: str
+    warnings: list[str]
+    wasted_by_team: list[Waste]
+    wasted_by_user: list[Waste]
+
+
+_LedgerRowOptional = TypedDict("_LedgerRowOptional", {
+    "active_gpu_ms": 'int',
+    "cached_tokens": 'int',
+    "delay_gpu_ms": 'int',
+    "delayed_starts": 'int',
+    "down_gpu_ms": 'int',
+    "filler_changing_gpu_ms": 'int',
+    "filler_ready_gpu_ms": 'int',
+    "free_gpu_ms": 'int',
+    "gpu_ms": 'int',
+    "held_gpu_ms": 'int',
+    "hourly_gpu_ms": 'int',
+    "input_tokens": 'int',
+    "leased_gpu_ms": 'int',
+    "lost_gpu_ms": 'int',
+    "output_tokens": 'int',
+    "preemptions": 'int',
+    "requests": 'int',
+    "unmeasured_gpu_ms": 'int',
+    "wasted_gpu_ms": 'int',
+}, total=False)
+
+
+class LedgerRow(_LedgerRowOptional):
+    """One group. A name is not set unless the report is grouped by it, and is `(none)` for time that has no such name.
+
+    active_gpu_ms: Jobs used their GPUs.
+    cached_tokens: Their cached input tokens.
+    day: The day, as `YYYY-MM-DD` in UTC.
+    delay_gpu_ms: The length of these waits, multiplied by the GPUs of the attempts.
+    delayed_starts: The attempts of jobs that waited for fillers or leases to leave.
+    down_gpu_ms: GPUs without work were unreachable, out of service or faulty.
+    filler_changing_gpu_ms: Filler instances were starting or stopping.
+    filler_ready_gpu_ms: Filler instances were ready.
+    free_gpu_ms: Idle GPUs were free.
+    gpu_model: The GPU model.
+    gpu_ms: All GPU time.
+    held_gpu_ms: Idle GPUs were held for a job, a reservation or a lease.
+    hourly_gpu_ms: Buyers' jobs ran, and were billed by the GPU-hour.
+    input_tokens: Their input tokens, without the cached ones.
+    is_recorded: False for a day or month before the record began. Such a row has no amounts.
+    leased_gpu_ms: Nodes were leased.
+    lost_gpu_ms: The work since the last checkpoints of these attempts.
+    month: The month, as `YYYY-MM`.
+    output_tokens: Their output tokens.
+    preemptions: The attempts that were stopped because a lease started.
+    queue: The queue, without its child queues.
+    requests: The requests to hosted models.
+    site: The site.
+    team: The team, without the teams below it.
+    tenant: The tenant.
+    unmeasured_gpu_ms: Jobs had GPUs whose use was not measured, or is not reported yet.
+    user: The user, as `TENANT/NAME` if it has a tenant.
+    wasted_gpu_ms: Jobs had GPUs, and left them idle.
+    """
+
+    day: str | None
+    gpu_model: str | None
+    is_recorded: bool
+    month: str | None
+    queue: str | None
+    site: str | None
+    team: str | None
+    tenant: str | None
+    user: str | None
+
+
+class LedgerSums(TypedDict):
+    """The amounts of a group. The ten classes from `active_gpu_ms` to `down_gpu_ms` add up to `gpu_ms`.
+
+    active_gpu_ms: Jobs used their GPUs.
+    cached_tokens: Their cached input tokens.
+    delay_gpu_ms: The length of these waits, multiplied by the GPUs of the attempts.
+    delayed_starts: The attempts of jobs that waited for fillers or leases to leave.
+    down_gpu_ms: GPUs without work were unreachable, out of service or faulty.
+    filler_changing_gpu_ms: Filler instances were starting or stopping.
+    filler_ready_gpu_ms: Filler instances were ready.
+    free_gpu_ms: Idle GPUs were free.
+    gpu_ms: All GPU time.
+    held_gpu_ms: Idle GPUs were held for a job, a reservation or a lease.
+    hourly_gpu_ms: Buyers' jobs ran, and were billed by the GPU-hour.
+    input_tokens: Their input tokens, without the cached ones.
+    leased_gpu_ms: Nodes were leased.
+    lost_gpu_ms: The work since the last checkpoints of these attempts.
+    output_tokens: Their output tokens.
+    preemptions: The attempts that were stopped because a lease started.
+    requests: The requests to hosted models.
+    unmeasured_gpu_ms: Jobs had GPUs whose use was not measured, or is not reported yet.
+    wasted_gpu_ms: Jobs had GPUs, and left them idle.
+    """
+
+    active_gpu_ms: int
+    cached_tokens: int
+    delay_gpu_ms: int
+    delayed_starts: int
+    down_gpu_ms: int
+    filler_changing_gpu_ms: int
+    filler_ready_gpu_ms: int
+    free_gpu_ms: int
+    gpu_ms: int
+    held_gpu_ms: int
+    hourly_gpu_ms: int
+    input_tokens: int
+    leased_gpu_ms: int
+    lost_gpu_ms: int
+    output_tokens: int
+    preemptions: int
+    requests: int
+    unmeasured_gpu_ms: int
+    wasted_gpu_ms: int
 
 
 class Limit(TypedDict):
@@ -3386,6 +3569,7 @@ _NewKeyRequestOptional = TypedDict("_NewKeyRequestOptional", {
     "no_wait": 'bool | None',
     "requests_per_minute": 'int | None',
     "sites": 'Sequence[Text] | None',
+    "team": 'Text | None',
     "tenant": 'Text | None',
     "tokens_per_minute": 'int | None',
 }, total=False)
@@ -3398,11 +3582,12 @@ class NewKeyRequest(_NewKeyRequestOptional):
     expires: When the key expires: a period such as 30d, a time such as 2027-01-01 (UTC), or `none`.
     inference_only: Deny the key files, batches and the receipts of other keys [default: off]
     models: Model that the key can call (repeatable), or `none` for no restriction.
-    name: Name of the key, unique among the tenant's keys.
+    name: Name of the key, unique among its owner's keys.
     no_wait: Answer with status 429 at once if the model has no free capacity, instead of waiting [default: off]
     requests_per_minute: Maximum number of requests per minute, or `none` for no limit.
     sites: Site that may process the key's requests (repeatable), or `none` for no restriction.
-    tenant: Buyer that pays for the key's requests; buyers can omit this option.
+    team: Team that a personal key is charged to [default: the first of your teams that has a model]
+    tenant: Buyer that pays for the key's requests; buyers can omit this option. Without a buyer, the key is personal.
     tokens_per_minute: Maximum number of input and output tokens per minute, such as 100k or 1M, or `none` for no limit.
     """
 
@@ -4198,8 +4383,11 @@ class QueuePolicyView(TypedDict):
     default_memory_per_node_mib: The memory per worker for a job that requests none, unless the default per GPU applies.
     default_time_ms: The time limit of a job that has none. If null, the job receives the maximum.
     deny_accounts: The tenants and accounting labels whose jobs are rejected.
-    idle_stop_ms: A job is canceled when all of its GPUs have been idle for this long.
-    idle_warn_ms: A job is warned when all of its GPUs have been idle for this long.
+    idle_gpus_percent: A job is idle while at least this share of its GPUs is. Null stands for 100.
+    idle_stop_ms: A job is canceled when it has been idle for this long.
+    idle_threshold_percent: A GPU is idle while its utilization is at most this. Null stands for 0.
+    idle_warn_ms: A job is warned when it has been idle for this long.
+    max_idle_start_ms: The longest `idle_start` that a job can request.
     max_time_ms: The longest time limit that a job may request.
     """
 
@@ -4211,8 +4399,11 @@ class QueuePolicyView(TypedDict):
     default_memory_per_node_mib: int | None
     default_time_ms: int | None
     deny_accounts: list[str]
+    idle_gpus_percent: int | None
     idle_stop_ms: int | None
+    idle_threshold_percent: int | None
     idle_warn_ms: int | None
+    max_idle_start_ms: int | None
     max_time_ms: int | None
 
 
@@ -4244,11 +4435,14 @@ class QueueRequest(TypedDict, total=False):
     guarantee_gpus: Number of GPUs guaranteed to the queue's jobs [default: 0]
     guaranteed_shapes: Whole topology domains guaranteed to the queue's jobs, or `none` [default: none] For example:
       2xnvlink, 1xblock, or 1xblock:16 for 16 nodes in one block. The list replaces all previously guaranteed shapes.
-    idle_stop: Idle limit: cancel a job when all of its GPUs have been idle for this long, or `none` [default: none]
-      This also applies to jobs that are already running. They are always warned first.
-    idle_warn: Warn a job when all of its GPUs have been idle for this long, or `none` [default: half of the idle limit]
+    idle_share: Count a job as idle while at least this share of its GPUs is idle, or `none` [default: 100%]
+    idle_stop: Idle limit: cancel a job when it has been idle for this long, or `none` [default: none] This also applies
+      to jobs that are already running. They are always warned first.
+    idle_threshold: Count a GPU as idle while its utilization is at most this, or `none` [default: 0%]
+    idle_warn: Warn a job when it has been idle for this long, or `none` [default: half of the idle limit]
     lend_gpus: Number of unused guaranteed GPUs that other queues may borrow, or `all` [default: all]
     limit_gpus: Maximum number of GPUs that the queue's jobs may use, or `none` [default: none]
+    max_idle_start: Longest --idle-start that a job can request, or `none` [default: none]
     max_job_gpus: Maximum number of GPUs of one job, or `none` [default: none]
     max_job_nodes: Maximum number of nodes of one job, or `none` [default: none] Each worker counts as a node, unless
       the job requires all workers to be on one node.
@@ -4299,10 +4493,13 @@ class QueueRequest(TypedDict, total=False):
     for_user: Sequence[Text] | None
     guarantee_gpus: int | None
     guaranteed_shapes: Sequence[Text] | None
+    idle_share: int | None
     idle_stop: Text | None
+    idle_threshold: int | None
     idle_warn: Text | None
     lend_gpus: int | None
     limit_gpus: int | None
+    max_idle_start: Text | None
     max_job_gpus: int | None
     max_job_nodes: int | None
     max_priority: int | None
@@ -5254,6 +5451,7 @@ class Serve(TypedDict):
       otherwise 32.
     engine: `llama.cpp`, `vllm` or `sglang`.
     model: The name that clients send as `model`.
+    teams: The teams whose members can call the model for free, or `*` for all teams. If there are any, no buyer can.
     tenant: The only tenant that the filler serves. If empty, it serves every tenant.
     """
 
@@ -5261,12 +5459,14 @@ class Serve(TypedDict):
     concurrency: int
     engine: str
     model: str
+    teams: list[str]
     tenant: str
 
 
 _ServeInputOptional = TypedDict("_ServeInputOptional", {
     "autoscale": 'AutoscaleInput | bool',
     "concurrency": 'int | None',
+    "teams": 'Sequence[Text] | None',
     "tenant": 'Text | None',
 }, total=False)
 
@@ -5279,6 +5479,8 @@ class ServeInput(_ServeInputOptional):
       otherwise 32.
     engine: Inference engine that the command runs.
     model: Name that clients send as `model`. Several fillers can serve the same model.
+    teams: Open the model to these teams and the teams below them, or to all with `["*"]`. It then has no price, and is
+      never offered to buyers.
     tenant: Serve only this tenant's requests. Default: serve every tenant.
     """
 
@@ -5747,6 +5949,8 @@ class TeamRequest(TypedDict, total=False):
     queue: Queue of the team's jobs that name none, or `none` [default: its own queue, the parent's, or `default`]
     replace_tenant: Allow the name of a tenant, whose Unix accounts then belong to colleagues. The tenant's tokens keep
       working as before, outside the team, until you remove them.
+    rpm: Requests per minute that the members' API keys may send together, or `none` [default: none]
+    tpm: Tokens per minute that the members' API keys may use together, or `none` [default: none]
     user_budget: GPU-hours for each user, such as 500/month, or `none` [default: none]
     user_limit_gpus: Maximum number of GPUs per user in this team, or `none` [default: none]
     user_limits: The users with their own limits, each as in `for_user`. The list replaces the previous one.
@@ -5770,6 +5974,8 @@ class TeamRequest(TypedDict, total=False):
     parent: Text | None
     queue: Text | None
     replace_tenant: bool
+    rpm: int | None
+    tpm: int | None
     user_budget: Text | None
     user_limit_gpus: int | None
     user_limits: Sequence[Text] | None
@@ -5795,7 +6001,9 @@ class TeamView(TypedDict):
     name: The team's name.
     parent: The team above it.
     queue: The queue of its jobs that name none. If null, the parent's applies, or else `default`.
+    requests_per_minute: The requests per minute that the members' API keys may send together.
     spent_gpu_ms: The GPU time used, decayed by the fair share half-life.
+    tokens_per_minute: The tokens per minute that they may use together.
     usage: What is left of the limits that all members share. Null if there are none.
     used_gpus: The GPUs in use.
     user_limit_gpus: The most GPUs of one user.
@@ -5817,7 +6025,9 @@ class TeamView(TypedDict):
     name: str
     parent: str | None
     queue: str | None
+    requests_per_minute: int | None
     spent_gpu_ms: int
+    tokens_per_minute: int | None
     usage: LimitUsageView | None
     used_gpus: int
     user_limit_gpus: int | None
@@ -6203,12 +6413,14 @@ class UsageView(_UsageViewOptional):
     idle_gpus: The indexes of the GPUs that have been idle for an hour. Omitted if there are none.
     peak_gpu_memory_mib: The peak memory usage of a single GPU. Null if it was not measured.
     peak_memory_mib: The peak memory usage of a single worker.
+    wasted_gpu_ms: The GPU time that was allocated but idle. Null if it was not measured.
     """
 
     cpu_ms: int
     gpu_load_percent: int | None
     peak_gpu_memory_mib: int | None
     peak_memory_mib: int
+    wasted_gpu_ms: int | None
 
 
 class UseTeamRequest(TypedDict, total=False):
@@ -6267,6 +6479,19 @@ class VictimView(TypedDict):
     node: str
     notice_ms: int
     owner: OwnerView
+
+
+class Waste(TypedDict):
+    """The GPU time that the jobs of a team or a user left idle.
+
+    job_gpu_ms: All time of the jobs.
+    name: The team or the user.
+    wasted_gpu_ms: The allocated but idle time.
+    """
+
+    job_gpu_ms: int
+    name: str
+    wasted_gpu_ms: int
 
 
 class WhatIfFillerView(TypedDict):

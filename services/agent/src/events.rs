@@ -42,7 +42,7 @@ pub(crate) enum Event {
     GpuUsage { gpus: Vec<Ordinal>, found: Result<Vec<Usage>, String> },
     /// The driver has reported the load of each GPU, by ordinal.
     GpuLoad(BTreeMap<u32, Load>),
-    /// Like `GpuLoad`, for simulated GPUs. These values never enter the recorded usage of a job.
+    /// Like `GpuLoad`, for simulated GPUs. A job's recorded usage has only their active and idle time.
     SimulatedLoad(BTreeMap<u32, Load>),
     /// The CPU time (ms) and the memory (MiB) that the processes of each task have used.
     Processes(Vec<(TaskKey, (u64, u64))>),

@@ -314,7 +314,7 @@ impl Shell {
                     self.gpus.discovered.len(),
                     clock::boottime_ms(),
                 );
-                self.tasks.meters.samples.record(&loads, clock::boottime_ms())
+                self.tasks.meters.saw_activity(&loads, clock::boottime_ms())
             }
             Event::GpuLoad(loads) => {
                 self.tasks.meters.saw_watts(

@@ -26,6 +26,7 @@ mod scope;
 mod session;
 mod spool;
 mod supervisors;
+mod warnings;
 
 use std::{
     fs, io,
@@ -216,6 +217,8 @@ struct Shim {
     /// Whether the task ended for such a reason. It then counts as neither failed nor completed.
     lost: bool,
     has_survivors: bool,
+    /// The time of the last warning that was shown.
+    warned_unix_ms: u64,
 }
 
 impl Shim {
@@ -241,6 +244,7 @@ impl Shim {
             losing: false,
             lost: false,
             has_survivors: false,
+            warned_unix_ms: 0,
         }
     }
 
@@ -261,6 +265,12 @@ impl Shim {
                         self.pod.iter().for_each(PodSupervisor::mark_deleted)
                     }
                     Order::Stop(line) => self.stop(line),
+                    Order::Warn { warned_unix_ms, .. } if warned_unix_ms <= self.warned_unix_ms => {
+                    }
+                    Order::Warn { warned_unix_ms, text } => {
+                        self.warned_unix_ms = warned_unix_ms;
+                        warnings::show(&self.spec, warned_unix_ms, text);
+                    }
                     Order::Session { session } => self.children.supervisors.start(session),
                     Order::Signal { seq, number, to_children } => {
                         self.children.signal(seq, number, to_children)

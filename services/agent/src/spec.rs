@@ -353,6 +353,13 @@ pub enum Order {
         /// The pod's UID.
         deleted_pod: String,
     },
+    /// Show a warning in the task's log and terminals.
+    Warn {
+        /// The shim ignores a warning that is not later than the last one.
+        warned_unix_ms: u64,
+        /// The warning.
+        text: String,
+    },
 }
 
 /// An order to stop a task. The times are on CLOCK_BOOTTIME, so a delayed or repeated order has the same effect.

@@ -12,6 +12,7 @@ mod claims;
 mod failures;
 mod found;
 mod gpu_samples;
+mod gpu_time;
 mod launch_files;
 mod lease_files;
 mod lease_sessions;
@@ -276,7 +277,7 @@ impl Tasks {
                 status.ended_ms = if is_this_boot { status.ended_ms } else { 0 };
                 self.meters.saw_exit(key, &status);
             }
-            self.meters.end(key);
+            self.meters.end(key, clock::boottime_ms());
             cache::release(&found.dir);
             if !found.acked {
                 handle.recorded_end_ms = result::ended_ms(&found.dir);
@@ -336,7 +337,7 @@ impl Tasks {
         self.privacy.want(&self.cache, tasks, true);
     }
 
-    /// Forwards the leader's signals and pod for a task. The shim ignores those that it already has.
+    /// Forwards the leader's signals, warning and pod for a task. The shim ignores those that it already has.
     fn forward_orders(&self, key: &TaskKey) {
         let Some(stops) = self.handles.get(key).and_then(|handle| handle.stops.as_ref()) else {
             return;
@@ -345,6 +346,9 @@ impl Tasks {
             self.wanted.get(key).into_iter().flat_map(|task| &task.signals)
         {
             let _ = stops.send(Order::Signal { seq, number, to_children });
+        }
+        if let Some(warning) = self.wanted.get(key).and_then(|task| task.warning.clone()) {
+            let _ = stops.send(Order::Warn { warned_unix_ms: warning.unix_ms, text: warning.text });
         }
         if let Some(pod) = self.wanted.get(key).and_then(|task| task.pod.as_ref()) {
             let _ = stops.send(Order::Pod(pod.into()));
@@ -420,7 +424,7 @@ impl Tasks {
     /// Releases the resources of a task whose processes have all exited.
     pub(crate) fn has_ended(&mut self, key: TaskKey) {
         self.warm.kernels.release(key);
-        self.meters.end(key);
+        self.meters.end(key, clock::boottime_ms());
         let Some(handle) = self.handles.get_mut(&key) else { return };
         (handle.stops, handle.prober) = (None, None);
         handle.sync_at_ms = Some(clock::boottime_ms() + result::SYNC_AFTER_MS);
@@ -544,7 +548,7 @@ impl Tasks {
 
     /// Periodically samples the tasks, reclaims ports and deletes old directories.
     pub(crate) fn tidy(&mut self, core: &Core, now: u64) {
-        self.meters.follow(|key| Some(&self.wanted.get(key)?.steps[..]), now);
+        self.meters.follow(&self.wanted, now);
         self.meters.look(now, &self.events);
         let lives = |key: &TaskKey| self.handles.get(key).is_some_and(|task| task.stops.is_some());
         self.privacy.enforce(&self.cache, |key| self.wanted.contains_key(key) || lives(key));

@@ -17,6 +17,7 @@ mod job_forms;
 mod jobs;
 mod keys;
 mod lease;
+mod ledger;
 mod limits;
 pub(crate) mod logs;
 mod market;

@@ -12,7 +12,8 @@ use std::{
 
 use prometheus_client::metrics::counter::Counter;
 use rowen_api::v1::{
-    CatalogKey, CatalogModel, CatalogTenant, CatalogUpdate, ServedInstance, TokenLimits,
+    CatalogKey, CatalogModel, CatalogTeam, CatalogTenant, CatalogUpdate, ServedInstance,
+    TokenLimits,
 };
 
 use self::listings::Listings;
@@ -60,7 +61,7 @@ impl Caller {
     }
 }
 
-/// A model that is for sale.
+/// A model that is for sale, or open to teams.
 pub(crate) struct Model {
     /// Its fillers contain no instances. Those are in [`Catalog::instances`].
     pub(crate) row: CatalogModel,
@@ -111,6 +112,15 @@ impl Model {
     pub(crate) fn is_offered_to(&self, key: &CatalogKey, name: &str) -> bool {
         (key.models.is_empty() || key.models.iter().any(|own| own == name || *own == self.row.name))
             && self.row.fillers.iter().any(|it| it.tenant.is_empty() || it.tenant == key.tenant)
+            && self.is_for_owner_of(key)
+    }
+
+    /// A buyer can call only the models that are sold, and a colleague only those of its teams.
+    fn is_for_owner_of(&self, key: &CatalogKey) -> bool {
+        let lists = |team: &CatalogTeam| {
+            self.row.teams.iter().any(|name| name == "*" || *name == team.name)
+        };
+        key.teams.iter().any(lists) || (key.teams.is_empty() && self.row.teams.is_empty())
     }
 }
 

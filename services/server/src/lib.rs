@@ -21,6 +21,7 @@ mod http;
 mod idempotency;
 mod identity;
 mod leader;
+mod ledger;
 mod market;
 mod monitoring;
 mod mutex;

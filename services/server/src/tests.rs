@@ -4,6 +4,7 @@ mod agents;
 mod billing;
 mod clock;
 mod dry_run;
+mod history;
 mod hosting;
 mod stalled_disks;
 

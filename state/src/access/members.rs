@@ -10,10 +10,7 @@ use serde::Serialize;
 
 use crate::{
     access::{Access, Role, Token},
-    model::{
-        Principal, Standing, User, UserKind,
-        reasons::{Absent, Refusal},
-    },
+    model::{Principal, Standing, User, UserKind, reasons::Absent},
 };
 
 /// A person or a service that a buyer has invited.
@@ -74,14 +71,6 @@ impl Access {
             UserKind::Member => Ok(is_admin.map(|is_admin| (name, is_admin))),
             UserKind::Person if name == *tenant => Ok(is_admin.map(|is_admin| (name, is_admin))),
             _ => Ok(None),
-        }
-    }
-
-    /// Rejects a member who is neither an administrator nor the `owner` of what the request changes.
-    pub(crate) fn check_owner(&self, by: &Principal, owner: Option<&str>) -> Result<(), Refusal> {
-        match self.acting_member(by)? {
-            Some((name, false)) if owner != Some(&name) => Err(Refusal::NotAdministrator),
-            _ => Ok(()),
         }
     }
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use rowen_topology::NodePos;
 
+use crate::commerce::hosting::TeamModels;
 use crate::{
     Cluster,
     commerce::{
@@ -29,6 +30,7 @@ use crate::{
 fn terms(lease: &Lease) -> Terms<'_> {
     Terms {
         id: lease.id,
+        tenant: &lease.tenant,
         nodes: &lease.nodes,
         end_ms: lease.end_ms(),
         notice_ms: lease.notice_ms,
@@ -127,6 +129,10 @@ impl Claims for Cluster {
 
     fn has_reserved_throughput(&self, filler: &str) -> bool {
         self.commerce.market.throughput.iter().any(|one| one.filler == filler)
+    }
+
+    fn check_audience(&self, spec: &FillerSpec) -> Result<(), FieldError> {
+        TeamModels::check(self, spec)
     }
 
     fn check_throughput(&self, spec: &FillerSpec) -> Result<(), FieldError> {

@@ -7,7 +7,7 @@ use crate::{
     cluster::FIRST_VERSION,
     command::Command,
     commerce::market::SaleRules,
-    model::{Answer, Earlier, Feature, READS_VERSION, ReplicaId, Reply, reasons::Refusal},
+    model::{Answer, Earlier, Feature, JobId, READS_VERSION, ReplicaId, Reply, reasons::Refusal},
     scheduler::{queues::KeptGpus, queues::queue::Charge, restored::RestoreWait, sites::SiteRules},
 };
 
@@ -83,6 +83,7 @@ impl Cluster {
         self.goodput.rise();
         self.budgets.rise();
         self.teams.rise();
+        self.ledger.rise();
         self.commerce.hosted.rise();
         self.care.rise(to);
         self.steps.rise();
@@ -132,6 +133,9 @@ impl Cluster {
         }
         if Feature::Accounts.since() == to {
             Accounts::adopt(self);
+        }
+        if Feature::HistoryIndex.since() == to && self.meta.last_job > 0 {
+            *self.meta.unindexed = (JobId(self.meta.last_job), self.meta.now_ms);
         }
         if Feature::ExclusiveUsage.since() == to {
             KeptGpus::recount(self);

@@ -266,6 +266,7 @@ fn trade(trade: &Trade) -> String {
 fn hosting(command: &Hosting) -> String {
     match command {
         Hosting::CreateKey { tenant, name, .. } => format!("create key {name} for {tenant}"),
+        Hosting::CreatePersonalKey { name, .. } => format!("create personal key {name}"),
         Hosting::SetKey { key, .. } => format!("change key {key}"),
         Hosting::RevokeKey(key) => format!("revoke key {key}"),
         Hosting::ConfirmKeys(None) => "confirm all keys".into(),

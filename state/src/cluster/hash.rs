@@ -8,7 +8,7 @@ use crate::{
         Earlier, Effect, Feature, Outcome,
         codec::{self, Row},
     },
-    scheduler::restored::RestoreWait,
+    scheduler::{accounting::Ledger, restored::RestoreWait},
 };
 
 /// What a record of the archive adds to [`crate::cluster::Meta::archive_digest`]. Each key is written only once.
@@ -124,6 +124,9 @@ impl Cluster {
         if self.has(Feature::Teams) {
             codec::canonical(&self.teams.digests(), &mut bytes);
         }
+        if self.has(Feature::Ledger) {
+            codec::canonical(&self.ledger.digests(), &mut bytes);
+        }
         xxh3_128(&bytes)
     }
 
@@ -152,6 +155,7 @@ impl Cluster {
         for id in self.nodes.dirty() {
             self.refresh_index(id);
         }
+        Ledger::follow(self);
         self.settle_tables();
     }
 
@@ -174,6 +178,7 @@ impl Cluster {
         self.goodput.settle(version);
         self.budgets.settle(version);
         self.teams.settle(version);
+        self.ledger.settle(version);
         self.commerce.hosted.settle(version);
         self.care.settle(version);
         self.steps.settle(version);

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use rowen_derive::Deserialize;
 use serde::Serialize;
 
+use crate::model::JobId;
 use crate::{
     cluster::restores::Restores,
     model::{AuditHead, Since},
@@ -75,6 +76,8 @@ pub struct Meta {
     pub sites: Since<6, SiteRules>,
     /// The declared watts and the power limits.
     pub power: Since<6, Arc<Power>>,
+    /// The last job and the time before the archive began to index finished jobs.
+    pub unindexed: Since<8, (JobId, u64)>,
     /// The defaults for jobs and fillers.
     pub defaults: Since<7, ClusterDefaults>,
     /// Whether the cluster has ever had enough replicas to survive the loss of one.

@@ -6,10 +6,12 @@
 pub(crate) mod autoscale;
 pub(crate) mod commands;
 pub(crate) mod key;
+pub(crate) mod team_models;
 pub(crate) mod usage;
 
 pub use self::autoscale::{Autoscaler, Demand, Scaling};
-pub use self::key::{ApiKey, Budget, BudgetPeriod, KeyChange, KeyDay, KeyState};
+pub use self::key::{ApiKey, Budget, BudgetPeriod, KeyChange, KeyDay, KeyState, KeyTeam};
+pub use self::team_models::TeamModels;
 pub use self::usage::{REPORT_LINES, TokenReport, TokenUse};
 
 use imbl::{OrdMap, OrdSet};
@@ -94,6 +96,19 @@ pub enum Hosting {
     },
     /// Records whether each of these retiring instances has requests in progress.
     AwaitAnswers(Vec<(AllocationId, bool)>),
+    /// Creates an API key that belongs to the caller. The other fields are those of [`Hosting::CreateKey`].
+    CreatePersonalKey {
+        /// The team that is charged. If `None`, it is one of the caller's.
+        team: Option<String>,
+        /// The name of the key.
+        name: String,
+        /// The hash of the secret.
+        sha256: SecretHash,
+        /// The last characters of the secret.
+        hint: String,
+        /// The restrictions of the key.
+        settings: KeyChange,
+    },
 }
 
 impl Hosting {
@@ -129,6 +144,9 @@ pub(crate) struct HostedRows {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct KeyIndex {
     pub(crate) by_buyer: OrdSet<(BuyerId, KeyId)>,
+    /// Personal keys, by their owner and by their tenant name.
+    pub(crate) by_user: OrdSet<(String, KeyId)>,
+    by_person: OrdSet<(String, KeyId)>,
     pub(crate) by_hash: OrdMap<SecretHash, KeyId>,
     /// Revoked keys, by the time of their revocation.
     pub(crate) revoked: OrdSet<(u64, KeyId)>,
@@ -196,7 +214,16 @@ impl KeyIndex {
         index
     }
 
+    pub(crate) fn of_person(&self, tenant: &str) -> impl Iterator<Item = KeyId> {
+        let ids = (tenant.to_owned(), KeyId(0))..=(tenant.to_owned(), KeyId(u64::MAX));
+        self.by_person.range(ids).map(|(_, id)| *id)
+    }
+
     pub(crate) fn add(&mut self, key: &ApiKey) {
+        if let Some(user) = key.team.as_ref().and(key.member.as_ref()) {
+            self.by_user.insert((user.clone(), key.id));
+            self.by_person.insert((key.tenant.clone(), key.id));
+        }
         self.by_buyer.insert((key.buyer, key.id));
         self.by_hash.insert(key.sha256, key.id);
         self.revoked.extend(key.revoked_ms.map(|at_ms| (at_ms, key.id)));
@@ -205,6 +232,10 @@ impl KeyIndex {
     pub(crate) fn remove(&mut self, key: &ApiKey) {
         self.by_buyer.remove(&(key.buyer, key.id));
         self.by_hash.remove(&key.sha256);
+        if let Some(user) = key.team.as_ref().and(key.member.as_ref()) {
+            self.by_user.remove(&(user.clone(), key.id));
+            self.by_person.remove(&(key.tenant.clone(), key.id));
+        }
         if let Some(at_ms) = key.revoked_ms {
             self.revoked.remove(&(at_ms, key.id));
         }
@@ -223,9 +254,15 @@ impl Commerce {
         ids.filter_map(|(_, id)| self.hosted.keys.get(*id))
     }
 
+    /// The API keys of a buyer, or the personal keys with this tenant name, oldest first.
+    pub fn keys_of_tenant(&self, tenant: &str) -> impl Iterator<Item = &ApiKey> {
+        let bought = self.buyer_named(tenant).into_iter().flat_map(|buyer| self.keys_of(buyer.id));
+        bought.chain(self.key_index.of_person(tenant).filter_map(|id| self.hosted.keys.get(id)))
+    }
+
     /// The newest key of a tenant that has this name. All older keys with the name are revoked.
     pub fn key_named(&self, tenant: &str, name: &str) -> Option<&ApiKey> {
-        self.keys_of(self.buyer_named(tenant)?.id).filter(|key| key.name == name).last()
+        self.keys_of_tenant(tenant).filter(|key| key.name == name).last()
     }
 
     /// The API key whose secret has this hash.

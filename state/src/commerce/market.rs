@@ -42,9 +42,9 @@ pub use self::spending::Spending;
 pub use self::store::SEGMENT_RECORDS;
 pub use self::throughput::{Throughput, ThroughputCharge};
 pub use self::tokens::{
-    RateLimits, TokenCharge, TokenCounts, TokenLimits, TokenPrice, TokenRates, TokenSum, TokenType,
-    tier_name,
+    TokenCharge, TokenCounts, TokenLimits, TokenPrice, TokenRates, TokenSum, TokenType, tier_name,
 };
+pub use crate::model::RateLimits;
 
 use std::collections::BTreeMap;
 

@@ -526,6 +526,13 @@ pub(crate) fn describe(problem: &Problem, words: Option<&Words<'_>>) -> (String,
             format!("queue {queue} allows at most {}", Unit::Ms.words(*limit_ms)),
             "request a shorter time limit, or use another queue",
         ),
+        Problem::IdleStartOverLimit { queue, limit_ms } => pair(
+            match limit_ms {
+                0 => format!("queue {queue} allows no longer start"),
+                ms => format!("queue {queue} allows at most {}", Unit::Ms.words(*ms)),
+            },
+            "request less, or ask an operator to raise the queue's --max-idle-start",
+        ),
         Problem::InvalidLimitedUser => pair(
             "a user's name is empty, or has a space or a second /",
             "use NAME, TENANT/NAME or TENANT/*",

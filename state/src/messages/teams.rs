@@ -33,6 +33,22 @@ pub(super) fn problem(problem: &TeamProblem) -> (String, String) {
             format!("only a lead of team {team} or an operator can change its members"),
             "ask one of them",
         ),
+        TeamProblem::ModelOfTenant => (
+            "a filler serves either teams or a tenant".into(),
+            "remove serve.tenant or serve.teams",
+        ),
+        TeamProblem::ModelForSale { model } => (
+            format!("model {model} is for sale, so it cannot also be opened to teams"),
+            "use another name in serve.model, or first withdraw its price and remove the fillers that sell it",
+        ),
+        TeamProblem::ModelOfTeams { model } => (
+            format!("model {model} is open to teams, so it cannot also be sold"),
+            "sell it under another name, or first remove serve.teams from its fillers",
+        ),
+        TeamProblem::Unconfirmed { team } => (
+            format!("your membership of team {team} has not been confirmed for 30 days"),
+            "run `rowen login`, or use a login node",
+        ),
         TeamProblem::OnlyUsers => (
             "a lead can add and remove only people, and no groups, tokens or leads".into(),
             "ask an operator",

@@ -2,6 +2,7 @@
 
 use jiff::Timestamp;
 
+use crate::model::Since;
 use crate::{
     messages::{
         AsField, Asks, Field, Meaning, MessagePart, Name, Reader, Told, Words, control, plural, say,
@@ -166,7 +167,14 @@ impl Words<'_> {
             Why::Awaits(parent) => self.parent(parent, false),
             Why::NeverSatisfied(parent) => self.parent(parent, true),
             Why::Roles(why) => self.role_why(why, asks),
-            Why::Idle { idle_s } => say!(
+            Why::Idle { idle_s, part: Since(Some((idle, gpus))) } => say!(
+                "partly_idle_limit",
+                "cancelled by its queue, because {idle_gpus} of {gpus} GPUs were idle for {idle_s} s",
+                idle_gpus = *idle,
+                gpus = *gpus,
+                idle_s = *idle_s
+            ),
+            Why::Idle { idle_s, .. } => say!(
                 "idle_limit",
                 "cancelled by its queue, because all GPUs were idle for {idle_s} s",
                 idle_s = *idle_s

@@ -90,6 +90,14 @@ features! {
             Teams,
             /// A tenant that becomes a buyer keeps the shared queues.
             BuyersKeepQueues,
+            /// GPU time and tokens are recorded by day, and agents report how long a job's GPUs were idle.
+            Ledger,
+            /// A queue can set what counts as idle, a job can ask for a longer start, and a warning reaches its tasks.
+            IdleRules,
+            /// The archive lists finished jobs by the day of their end and by their user.
+            HistoryIndex,
+            /// A filler can serve teams without a price, and their members can have personal API keys.
+            TeamModels,
         }
     }
 }

@@ -208,6 +208,11 @@ impl<K: Ord + Copy + Debug + Serialize, V: Clone + codec::Row> Table<K, V> {
         keys
     }
 
+    /// Whether any row has been added, changed or removed since the last settle.
+    pub(crate) fn has_changed(&self) -> bool {
+        self.has_removals || !self.dirty.is_empty()
+    }
+
     /// Marks all rows as changed, because the cluster version has risen and they have to be hashed anew.
     pub(crate) fn rise(&mut self) {
         for key in self.rows.keys().copied().collect::<Vec<_>>() {

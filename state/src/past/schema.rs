@@ -38,7 +38,7 @@ mod now {
             },
         },
         scheduler::{
-            accounting::Class,
+            accounting::{Class, Measure},
             care::{
                 Care, CheckFormat, CheckStatus, NodeEventKind, NodeLimit, OnFailure, RepairStage,
                 Trigger,
@@ -135,7 +135,7 @@ fn schema(version: u32) -> Registry {
             }
             trace!(tracer, now: BatchCommand PartitionCommand PowerCommand RestoreCommand Revision MemberChange VisitStage);
             trace!(tracer, now: AccountCommand LimitKind LimitPeriod SourceVersion);
-            trace!(tracer, now: GroupSource Service TeamCommand TeamProblem);
+            trace!(tracer, now: GroupSource Measure Service TeamCommand TeamProblem);
             trace!(tracer, now: Admits HangStage Joining NodeChange PodCommand ReplicaDecision RoleProblem RoleWhy);
             tracer
                 .trace_simple_type::<Result<crate::model::Reply, crate::model::reasons::Refusal>>()

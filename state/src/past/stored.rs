@@ -26,7 +26,12 @@ use crate::{
     },
     past::{frozen::Frozen, v1, v2},
     scheduler::{
-        accounting::{Tenant, UsageKey, gpu_hours::Load},
+        accounting::{
+            Tenant, UsageKey,
+            closed_day::ClosedDay,
+            days::{NodeClasses, NumberedLine, OpenRow},
+            gpu_hours::Load,
+        },
         care::Policy,
         fillers::{Filler, FillerEvent},
         goodput::GoodputRow,
@@ -123,6 +128,7 @@ macro_rules! plain_rows {
 plain_rows! { u64, u128, &str, Secret, Market, Buyer, Lease }
 plain_rows! { StoredMonth, Policy }
 plain_rows! { Membership, BudgetCounter, Person, Roster }
+plain_rows! { ClosedDay, NodeClasses, NumberedLine, OpenRow }
 plain_rows! { Batch, BatchFile, SpareRow }
 plain_rows! { ApiKey, Gateway, OpenSum, JobStep, GoodputRow }
 

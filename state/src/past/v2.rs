@@ -139,7 +139,7 @@ frozen! {
         texts: Vec::new(), secrets: Vec::new(), market: now::Market::default(), buyers: Vec::new(),
         leases: Vec::new(), billing: Vec::new(), hosted: Default::default(), care: Default::default(), steps: Default::default(),
         goodput: Default::default(), stored_months: Default::default(), partitions: Default::default(),
-        budgets: Default::default(), teams: Default::default()
+        budgets: Default::default(), teams: Default::default(), ledger: Default::default()
     }
     struct Meta {
         incarnation: u64, applied: u64, now_ms: u64, version: u32, evictions: u64,
@@ -150,7 +150,7 @@ frozen! {
         failures: Default::default(),
         events_delivered: Default::default(), last_key: Default::default(), witnesses_are_off: Default::default(),
         restores: Default::default(), mail: Default::default(), batch_store: Default::default(),
-        guests: Default::default(), sites: Default::default(), power: Default::default(), defaults: Default::default(),
+        guests: Default::default(), sites: Default::default(), power: Default::default(), unindexed: Default::default(), defaults: Default::default(),
         was_redundant: Default::default() }
     struct Timing { node_lease_ms: u64, heartbeat_ms: u64, kill_ms: u64, drift_ppm: u64 }
     struct InForce { timing: Timing, since: u64, earlier: Option<Timing> }

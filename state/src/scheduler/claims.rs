@@ -39,6 +39,7 @@ pub struct Promise {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Terms<'a> {
     pub(crate) id: LeaseId,
+    pub(crate) tenant: &'a str,
     pub(crate) nodes: &'a [NodeId],
     /// The end of the present window.
     pub(crate) end_ms: u64,
@@ -97,6 +98,8 @@ pub(crate) trait Claims {
     fn has_api_keys(&self) -> bool;
     /// Whether a filler's throughput is reserved.
     fn has_reserved_throughput(&self, filler: &str) -> bool;
+    /// Fails if a filler's model would be both sold and open to teams.
+    fn check_audience(&self, spec: &FillerSpec) -> Result<(), FieldError>;
     /// Fails if a filler would no longer provide its reserved throughput.
     fn check_throughput(&self, spec: &FillerSpec) -> Result<(), FieldError>;
     /// The instances that a filler's reserved throughput needs.

@@ -9,6 +9,7 @@ pub(crate) mod conditions;
 pub(crate) mod deadlines;
 pub(crate) mod dependency;
 pub(crate) mod files;
+pub(crate) mod history_index;
 pub(crate) mod idle;
 pub(crate) mod inputs;
 pub(crate) mod interruptions;
@@ -27,7 +28,8 @@ pub(crate) mod usage;
 
 pub use self::array::TaskOf;
 pub use self::blobs::{SharedText, Text, TextId};
-pub use self::idle::{IdleReport, IdleWarning};
+pub use self::history_index::HistoryIndex;
+pub use self::idle::{IdleReport, IdleRules, IdleWarning};
 pub use self::inputs::Inputs;
 pub use self::interruptions::{
     MAX_INTERRUPTIONS, PROVISIONAL_VALUE_MICROS, RESUME_MS, provisional_jobs,
@@ -43,4 +45,4 @@ pub use self::rerun::Rerun;
 pub use self::retry::{Blame, Retry};
 pub use self::shape::{Group, LabelRule, LabelTest, NodeFilter, Packing, Shape, Spread, Within};
 pub use self::spec::{FillerSpec, JobSpec, Probe, Resources, RunOptions};
-pub use self::usage::Usage;
+pub use self::usage::{GpuTime, Usage};

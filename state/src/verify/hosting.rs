@@ -15,11 +15,11 @@ impl Cluster {
         for key in self.commerce.hosted.keys.values() {
             let found = || format!("key {} of {}", key.id, key.tenant);
             let is_unique = hashes.insert(key.sha256)
-                && (key.revoked_ms.is_some() || names.insert((key.buyer, &key.name)));
+                && (key.revoked_ms.is_some() || names.insert((&key.tenant, &key.name)));
             findings.check(is_unique, Check::KeysUnique, found);
             let buyer = self.commerce.buyers.get(key.buyer);
             findings.check(
-                buyer.is_some_and(|buyer| buyer.spec.tenant == key.tenant),
+                buyer.map_or(key.team.is_some(), |buyer| buyer.spec.tenant == key.tenant),
                 Check::KeyOfBuyer,
                 found,
             );

@@ -133,7 +133,7 @@ fn causes() -> Vec<Why> {
         Roles(RoleWhy::NotTogether { role: "train".into(), is_never: true });
         AwaitsPods;
         PodFailed { exit_code: 3 };
-        Idle { idle_s: 600 };
+        Idle { idle_s: 600, part: None.into() };
         AwaitsQuota; Shed; SitesFull; TooFewForSites; PlannerFailed; KeptGpus; Provisional(OTHERS);
         OverBudget;
         AtLimit {
@@ -176,14 +176,18 @@ fn notes() -> Vec<Note> {
         Changed { by: Asker("operator/ann".into()), change: Box::new(JobChange::Hold) };
         Diagnosing { timeout_s: 600, attempt: 2 };
         IdleGpus(N1);
-        IdleWarning { idle_s: 300, deadline_ms: Some(1_800_000_000_000) };
+        IdleWarning { idle_s: 300, deadline_ms: Some(1_800_000_000_000), part: None.into() };
         LeavesForLease { at_ms: 1_800_000_000_000 };
         Confirmed;
         Shortened { limit_ms: 252_000_000 };
         ReplicaStarts { replica: "train_3".into(), attempt: 2 };
         ReplicaStops { replica: "train_3".into(), why: Why::EvictedFor(OTHERS) };
     };
-    all.push(Note::IdleWarning { idle_s: 300, deadline_ms: None });
+    for (deadline_ms, part) in
+        [(None, None), (None, Some((6, 8))), (Some(1_800_000_000_000), Some((6, 8)))]
+    {
+        all.push(Note::IdleWarning { idle_s: 300, deadline_ms, part: part.into() });
+    }
     all
 }
 

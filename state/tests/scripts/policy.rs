@@ -44,6 +44,7 @@ pub(super) fn command(verb: &str, name: &str, options: &Options<'_>) -> Command 
             job: JobId(number(name)),
             attempt: options.number("attempt", 1) as u32,
             idle_ms: ms("for").unwrap_or(0),
+            part: None.into(),
         }),
         "rerun" => Command::RerunJob { job: JobId(number(name)), part: Rerun::Whole },
         _ => {

@@ -7,6 +7,7 @@ mod coverage;
 mod generator;
 mod goodput;
 mod hosting;
+mod ledger;
 mod old_log;
 mod plans;
 mod rng;
@@ -180,7 +181,7 @@ fn run(seed: u64, coverage: &mut Coverage) -> Result<(), String> {
 fn record(seed: u64, newest_version: u32, coverage: &mut Coverage) -> Result<Log, String> {
     let mut generator = Generator::new(seed, newest_version);
     let mut cluster = Cluster::new(1);
-    let mut memory = Memory::default();
+    let (mut memory, mut elapsed) = (Memory::default(), ledger::Elapsed::default());
     let mut steps: Vec<(Step, Outcome)> = Vec::new();
     let mut first = generator.first_steps();
     let length = first.len() + generator.length();
@@ -195,8 +196,10 @@ fn record(seed: u64, newest_version: u32, coverage: &mut Coverage) -> Result<Log
         let before = cluster.clone();
         let outcome = cluster.apply(step.index, &step.entry);
         let mut checked = memory.check(&before, &step, &outcome, &cluster, coverage);
+        elapsed.add(&before, &cluster);
         if seed.is_multiple_of(CLOSELY) || number.is_multiple_of(10) || number + 1 == length {
-            checked = checked.and_then(|()| verified(&cluster));
+            checked =
+                checked.and_then(|()| verified(&cluster)).and_then(|()| elapsed.check(&cluster));
         }
         checked.map_err(|error| {
             let (answer, effects) = (&outcome.answer, &outcome.effects);

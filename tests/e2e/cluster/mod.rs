@@ -17,6 +17,7 @@ mod goodput;
 mod group;
 mod guests;
 mod hosting;
+mod idle;
 mod join;
 mod leases;
 mod market;

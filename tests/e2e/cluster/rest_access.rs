@@ -14,7 +14,7 @@ use crate::rig::{shared, wait};
 /// `buyer` stands for an `account` token from an operator, for a `member` and for an `admin`.
 const POLICY: &[(&str, &str)] = &[
     ("viewer submitter auditor billing buyer payments", "get_identity create_console_link log_out"),
-    ("viewer submitter auditor billing buyer", "get_report"),
+    ("viewer submitter auditor billing buyer", "get_report get_ledger"),
     ("auditor billing buyer", "list_members"),
     ("viewer submitter auditor buyer", "get_log_sharing"),
     ("", "replace_market_secret"),
@@ -29,11 +29,8 @@ const POLICY: &[(&str, &str)] = &[
     ("viewer submitter auditor billing", "get_cluster"),
     ("viewer submitter auditor billing buyer", "list_limits"),
     ("viewer submitter auditor", "get_fabric diff_fabric stream_occupancy list_faults what_if"),
-    (
-        "auditor billing buyer",
-        "list_buyers download_invoice export_usage get_earnings get_key_usage list_batches list_batch_files",
-    ),
-    ("buyer", "cancel_batch delete_batch_file"),
+    ("auditor billing buyer", "list_buyers download_invoice export_usage get_earnings"),
+    ("submitter buyer", "cancel_batch delete_batch_file"),
     ("auditor", "export_audit_log"),
     (
         "",
@@ -58,8 +55,11 @@ const POLICY: &[(&str, &str)] = &[
     ("viewer submitter auditor", "list_nodes get_node list_fillers get_filler get_filler_events"),
     ("auditor billing buyer", "list_offers list_prices list_leases get_lease get_invoice"),
     ("buyer", "get_quote buy_lease preview_lease extend_lease change_lease_keys end_lease"),
-    ("auditor billing buyer", "list_models list_keys get_key"),
-    ("buyer", "create_key set_key revoke_key"),
+    (
+        "submitter auditor billing buyer",
+        "list_models list_keys get_key get_key_usage list_batches list_batch_files",
+    ),
+    ("submitter buyer", "create_key set_key revoke_key"),
     (
         "",
         "price_model withdraw_model alias_model ration_model reserve_throughput confirm_key restart_filler",

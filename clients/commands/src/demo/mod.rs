@@ -1,7 +1,7 @@
 //! `rowen demo`: a half-minute live demo on real processes, in which a gang preempts fillers and loses a node while a
 //! gateway sells the fillers' tokens.
 //!
-//! The demo is a sequence of steps with checks. It prints its measurements at the end and fails if any check failed.
+//! The demo is a sequence of steps with checks. It ends with the report of its GPU time, and fails if any check failed.
 //! Where possible, the checks use the tasks' own observations (`rowen_local::journal`) rather than the scheduler's
 //! reports. The GPUs are simulated, and the output states this.
 
@@ -12,6 +12,7 @@ mod stage;
 mod steps;
 pub(crate) mod worker;
 
+use std::io::{IsTerminal as _, Write as _};
 use std::path::Path;
 use std::process::ExitCode;
 
@@ -22,6 +23,7 @@ use rowen_local::{Cluster, Options, Timing, fabric, free_address, interrupted};
 
 use self::screen::Screen;
 use self::stage::Demo;
+use crate::output::{ledger, may_colour};
 
 /// Arguments of `rowen demo`.
 #[derive(Debug, clap::Args)]
@@ -29,6 +31,9 @@ pub(crate) struct Args {
     /// Print only the results on standard output, as one JSON object.
     #[arg(long)]
     json: bool,
+    /// Also print the table of measured figures.
+    #[arg(long, conflicts_with = "json")]
+    figures: bool,
     /// Also kill the control plane with SIGKILL while the second gang runs, then restart it.
     #[arg(long)]
     crash: bool,
@@ -61,8 +66,22 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         screen.aside(&format!("kept: {}", kept.display()));
     }
     let (report, cluster) = report?;
-    let code = report.finish(args.json, false);
-    if args.keep && !args.json && std::io::IsTerminal::is_terminal(&std::io::stdout()) {
+    if !args.json
+        && let Ok(ledger) = cluster.rpc().ledger().await
+    {
+        // The reader may have gone, and the exit code must still tell how the demo went.
+        let _ = writeln!(
+            std::io::stdout(),
+            "\n{}\n",
+            ledger::summary(&ledger, std::io::stdout().is_terminal() && may_colour())
+        );
+    }
+    let code = if args.json || args.figures {
+        report.finish(args.json, false)
+    } else {
+        report.finish_briefly()
+    };
+    if args.keep && !args.json && std::io::stdout().is_terminal() {
         let addr = cluster.addr();
         screen.aside(&format!(
             "The cluster is still running. Open http://{addr}/console/, or set ROWEN_ADDR={addr}. Press Ctrl-C to stop it."

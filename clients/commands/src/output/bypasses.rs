@@ -13,6 +13,7 @@ const REVIEWED: [(&str, &str); 11] = [
     ("clients/commands/src/logging.rs", "its formatters escape each event"),
     ("clients/commands/src/output/bypasses.rs", "this test"),
     ("clients/commands/src/output/cells.rs", "it escapes the names in each row"),
+    ("clients/commands/src/output/ledger.rs", "it appends bars to the lines of an escaped table"),
     ("clients/commands/src/output/mod.rs", "it only tests for a terminal"),
     ("clients/commands/src/output/table.rs", "it escapes each cell"),
     ("clients/commands/src/verbs/log_sink.rs", "task logs are printed unchanged"),

@@ -46,6 +46,9 @@ fn serving(serve: &Serve) -> String {
         let requests = words::count(serve.concurrency.into(), "request");
         text += &format!(", {requests} at once per instance");
     }
+    if !serve.teams.is_empty() {
+        text += &format!(", for {}", words::teams(&serve.teams));
+    }
     if !serve.tenant.is_empty() {
         text += &format!(", only for tenant {}", serve.tenant);
     }

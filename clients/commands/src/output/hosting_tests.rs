@@ -128,6 +128,7 @@ fn models_and_prices() {
 fn a_served_filler() {
     let mut served = samples::filler();
     served.spec.as_mut().unwrap().serve = Some(Serve {
+        teams: Vec::new(),
         model: "smollm2".into(),
         engine: "llama.cpp".into(),
         autoscale: Some(Autoscale { idle_ms: 300_000, keep_warm: None }),

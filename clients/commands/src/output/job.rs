@@ -185,9 +185,11 @@ pub(crate) fn show(job: &JobView, now_ms: u64, colour: bool) -> Printable {
                 (limit, false) => format!("up to {limit}"),
             },
         ),
+        ("Idle start", optional(spec.idle_start_ms)),
         ("Logs", if spec.share_logs { "shared".into() } else { String::new() }),
         ("Attempt", attempts),
         ("Used", words::gpu_time(job.gpu_ms)),
+        ("Allocated but idle", job.wasted_text().unwrap_or_default()),
         ("CPU time", job.usage.as_ref().map(|usage| span(usage.cpu_ms)).unwrap_or_default()),
         (
             "Peak memory",

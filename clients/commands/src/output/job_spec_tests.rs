@@ -53,6 +53,7 @@ const CASES: &str = r#"
 "tolerance": "0s" | /tolerance_ms | 0
 "failure_notice": "5s" | /failure_notice_ms | 5000
 "share_logs": true | /share_logs | true
+"idle_start": "1m" | /idle_start_ms | 60000
 "checkpoint_resets_restarts": true | /checkpoint_resets_restarts | true
 "checkpoint_on_notice": true | /checkpoint_on_notice | true
 "cache": "/data/a" | /cache/0/from | "/data/a"

@@ -18,7 +18,7 @@ pub(crate) fn created(key: &ApiKey) -> Printable {
             "Created key {} (ID {}) for {}{}. Its secret is shown only once.",
             key.name,
             key.id,
-            key.tenant,
+            words::key_owner(key),
             until.unwrap_or_default()
         ),
         format!(
@@ -57,6 +57,9 @@ pub(crate) fn list(keys: &[ApiKey], Style { wide, colour }: Style) -> Printable 
     }
     let mut header =
         vec!["ID", "NAME", "TENANT", "STATE", "SECRET", "RPM", "TPM", "BUDGET", "TODAY", "MONTH"];
+    if keys.iter().any(|key| !key.team.is_empty()) {
+        header[2] = "OWNER";
+    }
     if wide {
         header.extend(["MODELS", "SITES", "EXPIRES", "LAST USED", "MEMBER"]);
     }
@@ -66,7 +69,7 @@ pub(crate) fn list(keys: &[ApiKey], Style { wide, colour }: Style) -> Printable 
         let mut row = vec![
             number(key.id),
             word(&key.name),
-            word(&key.tenant),
+            word(words::key_owner(key)),
             state(&key.state),
             word(format!("…{}", key.hint)),
             limit(limits.requests_per_minute),
@@ -99,6 +102,7 @@ pub(crate) fn show(key: &ApiKey, colour: bool) -> Printable {
         ("Reason", reason),
         ("ID", key.id.to_string()),
         ("Tenant", key.tenant.clone()),
+        ("Team", key.team.clone()),
         ("Member", key.member.clone()),
         ("Secret", format!("…{}", key.hint)),
         ("Models", names(&key.models)),
@@ -119,6 +123,7 @@ pub(crate) fn show(key: &ApiKey, colour: bool) -> Printable {
         ),
         ("Created", moment::both(key.created_unix_ms)),
         ("Expires", time(key.expires_unix_ms)),
+        ("Ends without a login", key.ends_unix_ms.map(moment::both).unwrap_or_default()),
         ("Last used", time(key.last_used_unix_ms)),
     ];
     let pairs = with_state(Tint::of_state(&key.state).paint(&key.state, colour), pairs);

@@ -31,6 +31,7 @@ mod job_control;
 mod job_spec_tests;
 pub(crate) mod key;
 pub(crate) mod lease;
+pub(crate) mod ledger;
 pub(crate) mod market;
 pub(crate) mod model;
 pub(crate) mod node;

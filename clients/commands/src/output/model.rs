@@ -40,13 +40,21 @@ fn price_cells(price: Option<&TokenPrice>) -> [Value; 4] {
 /// `model list`.
 pub(crate) fn list(models: &[HostedModel], Style { wide, colour }: Style) -> Printable {
     if models.is_empty() {
-        return "No hosted models: deploy a filler that has `serve`, and run `rowen model price`."
+        return "No hosted models: deploy a filler that has `serve`, and set `serve.teams` or run `rowen model price`."
             .into();
     }
+    let has_teams = models.iter().any(|model| !model.teams.is_empty());
     let row = |model: &HostedModel| {
         let ready = model.ready_instances.map_or("-".to_owned(), |ready| ready.to_string());
         let mut row = vec![word(&model.name), state(&model.state), number(ready)];
         row.extend(price_cells(model.price.as_ref()));
+        if has_teams {
+            row.push(word(if model.teams.is_empty() {
+                "buyers".into()
+            } else {
+                words::teams(&model.teams)
+            }));
+        }
         if wide {
             row.extend(
                 [&model.fillers, &model.sites, &model.revisions].map(|all| word(all.join(","))),
@@ -57,7 +65,9 @@ pub(crate) fn list(models: &[HostedModel], Style { wide, colour }: Style) -> Pri
     };
     let more: &[&str] =
         if wide { &["FILLERS", "SITES", "REVISIONS", "RATION"] } else { &["RATION"] };
-    let header = [&["MODEL", "STATE", "READY"][..], &PRICE_HEADER, more].concat();
+    let header =
+        [&["MODEL", "STATE", "READY"][..], &PRICE_HEADER, &["OPEN TO"][..has_teams.into()], more]
+            .concat();
     let aliases = models
         .iter()
         .flat_map(|model| model.aliases.iter().map(|alias| vec![word(alias), word(&model.name)]));

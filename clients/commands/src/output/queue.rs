@@ -210,7 +210,7 @@ pub(crate) fn limits(view: &LimitListView, Style { wide, colour }: Style) -> Pri
     columns(&header, view.rows().map(row).collect(), colour)
 }
 
-fn policy(policy: &QueuePolicyView) -> [(&'static str, String); 11] {
+fn policy(policy: &QueuePolicyView) -> [(&'static str, String); 14] {
     let time = |ms: Option<u64>| ms.map(duration_text).unwrap_or_default();
     let memory = |mib: Option<u64>| mib.map(words::memory).unwrap_or_default();
     let cpus = policy.default_cpus_per_gpu.map(|cpus| cpus.to_string());
@@ -222,6 +222,21 @@ fn policy(policy: &QueuePolicyView) -> [(&'static str, String); 11] {
         ("Default time", time(policy.default_time_ms)),
         ("Idle warning", time(policy.idle_warn_ms)),
         ("Idle limit", time(policy.idle_stop_ms)),
+        (
+            "Idle GPU",
+            policy
+                .idle_threshold_percent
+                .map(|own| format!("at most {own}% utilization"))
+                .unwrap_or_default(),
+        ),
+        (
+            "Idle job",
+            policy
+                .idle_gpus_percent
+                .map(|own| format!("at least {own}% of its GPUs are idle"))
+                .unwrap_or_default(),
+        ),
+        ("Longest idle start", time(policy.max_idle_start_ms)),
         ("Checkpoint on notice", saving.unwrap_or_default()),
         ("Default CPUs per GPU", cpus.unwrap_or_default()),
         ("Default memory per GPU", memory(policy.default_memory_per_gpu_mib)),

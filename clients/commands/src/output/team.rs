@@ -68,6 +68,8 @@ pub(crate) fn show(team: &TeamView, colour: bool) -> Printable {
         ("Limit", count(team.limit_gpus)),
         ("Limits by model", models.join(", ")),
         ("User limit", count(team.user_limit_gpus)),
+        ("Requests per minute", count(team.requests_per_minute)),
+        ("Tokens per minute", count(team.tokens_per_minute)),
         ("Weight", team.weight.to_string()),
     ];
     pairs.extend(limit_pairs(&team.limits));

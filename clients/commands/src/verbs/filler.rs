@@ -10,6 +10,7 @@ use rowen_api::v1::{
 };
 use rowen_client::{Client, now_ms};
 use rowen_spec::{FillerFile, Kind, Source};
+use rowen_state::model::Feature;
 use rowen_terminal::note;
 use rowen_views::{FillerChangedView, FillerListView, FillerSpecView, FillerView};
 
@@ -203,6 +204,9 @@ async fn deploy(session: &mut Session, args: DeployArgs) -> Outcome {
         source.set_text(assignment)?;
     }
     let spec = reviewed(&source, &std::env::current_dir()?)?;
+    if spec.serve.as_ref().is_some_and(|serve| !serve.teams.is_empty()) {
+        super::source::require(&mut session.client, Feature::TeamModels, "serve.teams").await?;
+    }
     let name = spec.name.clone();
     let (model, has_secrets) =
         (spec.serve.as_ref().map(|serve| serve.model.clone()), !spec.secrets.is_empty());
@@ -239,10 +243,10 @@ async fn warn_of_old_secrets(client: &mut Client, name: &str) {
 
 async fn warn_if_unpriced(client: &mut Client, model: &str) {
     let models = client.list_models(ListModelsRequest {}).await.unwrap_or_default().models;
-    if models.iter().any(|one| one.name == model && one.price.is_none()) {
+    if models.iter().any(|one| one.name == model && one.price.is_none() && one.teams.is_empty()) {
         note(&format!(
             "warning: gateways do not serve {model} until it has a price; run \
-             `rowen model price {model} --input DOLLARS --output DOLLARS`"
+             `rowen model price {model} --input DOLLARS --output DOLLARS`, or open it to colleagues with `serve.teams`"
         ));
     }
 }

@@ -23,8 +23,10 @@ pub(crate) enum KeyVerb {
     ///
     /// The secret is shown only once, because the cluster stores only its hash. By default, a key can call every model
     /// in every site, has no limits, and does not expire.
+    ///
+    /// Without --tenant, the key is personal: it calls the models that are open to your team, and ends with your membership.
     #[command(
-        after_help = "Example:\n  rowen key create app --tenant acme --tpm 100000 --budget 50/day --expires 30d"
+        after_help = "Example:\n  rowen key create laptop\n  rowen key create app --tenant acme --tpm 100000 --budget 50/day --expires 30d"
     )]
     Create(NewKeyRequest),
     /// List API keys with their limits and spending.
@@ -90,6 +92,7 @@ pub(super) async fn run(session: &mut Session, verb: KeyVerb) -> Outcome {
             request.settings.iter().for_each(warn_if_short);
             warn_of_unknown_models(session, request.settings.as_ref()).await;
             let created = session.client.create_key(request).await?;
+            created.warnings.iter().for_each(|warning| note(&format!("warning: {warning}")));
             if let Some(key) = created.key.as_ref().filter(|_| session.out.is_text()) {
                 note(&output::created(key));
             }
@@ -121,8 +124,10 @@ pub(super) async fn run(session: &mut Session, verb: KeyVerb) -> Outcome {
         KeyVerb::Revoke(key) => {
             let request = RevokeKeyRequest { request: None, key: Some(key.selector()?) };
             let key = session.client.revoke_key(request).await?;
-            session
-                .done(&key, &format!("Revoked key {} (ID {}) of {}.", key.name, key.id, key.tenant))
+            session.done(
+                &key,
+                &format!("Revoked key {} (ID {}) of {}.", key.name, key.id, words::key_owner(&key)),
+            )
         }
         KeyVerb::Confirm { keys, tenant, all } => {
             let selector = |key| KeyArgs { key, tenant: tenant.clone() }.selector();

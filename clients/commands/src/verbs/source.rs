@@ -90,6 +90,9 @@ pub(crate) struct JobSource {
     /// Let everybody who can view the job read its logs [default: only you and operators]
     #[arg(long)]
     share_logs: bool,
+    /// Time that each attempt may leave its GPUs idle before the queue's idle limits begin to count.
+    #[arg(long, value_name = "TIME")]
+    idle_start: Option<String>,
     /// Declare that the job saves a checkpoint in its grace period, so that Rowen may move it or start it early
     /// [default: set by the queue, otherwise false]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = clap::builder::BoolishValueParser::new(), hide_possible_values = true)]
@@ -258,6 +261,9 @@ pub(super) async fn spec(session: &mut Session, args: &JobSource) -> anyhow::Res
     if spec.share_logs {
         require(client, Feature::SharedLogs, "share_logs").await?;
     }
+    if spec.idle_start_ms > 0 {
+        require(client, Feature::IdleRules, "idle_start").await?;
+    }
     rowen_spec::review(&source, &spec).iter().for_each(note);
     spec.environment = environment(args, &source);
     Ok(spec)
@@ -278,7 +284,11 @@ fn check_cluster(cluster: &ClusterArgs, source: &Source) -> anyhow::Result<()> {
 }
 
 /// For 0.6.0: fails if the cluster lacks the feature that `setting` needs. Its replicas would ignore the setting.
-async fn require(client: &mut Client, feature: Feature, setting: &str) -> anyhow::Result<()> {
+pub(super) async fn require(
+    client: &mut Client,
+    feature: Feature,
+    setting: &str,
+) -> anyhow::Result<()> {
     let queues = vec!["default".into()];
     let request = rowen_api::v1::DescribeQueuesRequest { queues, ..Default::default() };
     let cluster = client.describe_queues(request).await?;
@@ -352,6 +362,7 @@ fn overrides(args: &JobSource) -> Vec<(&'static str, Value)> {
     put("any_site", args.any_site.then_some(Value::from(true)));
     put("tolerance", args.tolerance.clone().map(Value::from));
     put("failure_notice", args.failure_notice.clone().map(Value::from));
+    put("idle_start", args.idle_start.clone().map(Value::from));
     put("share_logs", args.share_logs.then_some(Value::Bool(true)));
     put("checkpoint_resets_restarts", args.checkpoint_resets_restarts.then_some(Value::Bool(true)));
     put("checkpoint_on_notice", args.checkpoint_on_notice.map(Value::Bool));

@@ -95,12 +95,15 @@ macro_rules! with_settings {
 with_settings! {
     /// A new API key. By default, it has no limits.
     NewKeyRequest {
-        /// Name of the key, unique among the tenant's keys.
+        /// Name of the key, unique among its owner's keys.
         #[arg(value_name = "NAME", value_parser = new_name)]
         name: String,
-        /// Buyer that pays for the key's requests; buyers can omit this option.
+        /// Buyer that pays for the key's requests; buyers can omit this option. Without a buyer, the key is personal.
         #[arg(long, value_name = "TENANT")]
         tenant: Option<String>,
+        /// Team that a personal key is charged to [default: the first of your teams that has a model]
+        #[arg(long, value_name = "TEAM", conflicts_with = "tenant")]
+        team: Option<String>,
     }
 }
 
@@ -116,6 +119,7 @@ impl NewKeyRequest {
         Ok(v1::CreateKeyRequest {
             request,
             tenant: self.tenant.unwrap_or_default(),
+            team: self.team.unwrap_or_default(),
             name: self.name,
             settings,
         })

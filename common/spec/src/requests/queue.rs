@@ -164,16 +164,28 @@ with_limits! {
         #[arg(long, help_heading = POLICY, value_name = "ACCOUNT,…|none", value_delimiter = ',')]
         #[serde(deserialize_with = "cleared")]
         deny_accounts: Option<Vec<DeniedAccount>>,
-        /// Warn a job when all of its GPUs have been idle for this long, or `none` [default: half of the idle limit]
+        /// Warn a job when it has been idle for this long, or `none` [default: half of the idle limit]
         #[arg(long, help_heading = POLICY, value_name = "TIME|none")]
         #[serde(deserialize_with = "cleared")]
         idle_warn: Option<Setting<Span>>,
-        /// Idle limit: cancel a job when all of its GPUs have been idle for this long, or `none` [default: none]
+        /// Idle limit: cancel a job when it has been idle for this long, or `none` [default: none]
         ///
         /// This also applies to jobs that are already running. They are always warned first.
         #[arg(long, help_heading = POLICY, value_name = "TIME|none")]
         #[serde(deserialize_with = "cleared")]
         idle_stop: Option<Setting<Span>>,
+        /// Count a GPU as idle while its utilization is at most this, or `none` [default: 0%]
+        #[arg(long, help_heading = POLICY, value_name = "PERCENT|none")]
+        #[serde(deserialize_with = "cleared")]
+        idle_threshold: Option<Setting<Percent>>,
+        /// Count a job as idle while at least this share of its GPUs is idle, or `none` [default: 100%]
+        #[arg(long, help_heading = POLICY, value_name = "PERCENT|none")]
+        #[serde(deserialize_with = "cleared")]
+        idle_share: Option<Setting<Percent>>,
+        /// Longest --idle-start that a job can request, or `none` [default: none]
+        #[arg(long, help_heading = POLICY, value_name = "TIME|none")]
+        #[serde(deserialize_with = "cleared")]
+        max_idle_start: Option<Setting<Span>>,
         /// Assume that new jobs with at most this many GPUs save a checkpoint on notice, or `none` [default: none]
         ///
         /// Rowen may then move them, or start them early on GPUs that are reserved for another job. A job can opt out.
@@ -194,6 +206,19 @@ struct ModelQuota {
     guarantee_gpus: u64,
     /// The maximum number of GPUs of this model.
     limit_gpus: Option<u64>,
+}
+
+/// A whole percentage.
+#[derive(Clone, Copy, Debug, Deserialize, JsonSchema)]
+#[serde(transparent)]
+struct Percent(u32);
+
+impl std::str::FromStr for Percent {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        crate::units::percent_in(0..=100)(text).map(Percent)
+    }
 }
 
 impl std::str::FromStr for ModelQuota {
@@ -306,6 +331,10 @@ impl QueueRequest {
         set(&mut policy.default_time_ms, self.default_time, time);
         set(&mut policy.idle_warn_ms, self.idle_warn, time);
         set(&mut policy.idle_stop_ms, self.idle_stop, time);
+        set(&mut policy.max_idle_start_ms, self.max_idle_start, time);
+        let percent = |new: Setting<Percent>| new.0.map_or(0, |percent| percent.0);
+        set(&mut policy.idle_threshold_percent, self.idle_threshold, percent);
+        set(&mut policy.idle_gpus_percent, self.idle_share, percent);
         set(&mut policy.checkpoint_on_notice_gpus, self.checkpoint_on_notice_gpus, |new| {
             new.0.unwrap_or(0)
         });

@@ -7,7 +7,7 @@ use serde::Deserialize;
 
 use super::{
     limit_flags::with_limits,
-    value::{Setting, cleared, gpus, member_list, set, text_value, without_defaults},
+    value::{Setting, cleared, gpus, member_list, rate, set, text_value, without_defaults},
 };
 
 text_value!(ModelLimit(v1::Quota), |text| {
@@ -69,6 +69,14 @@ with_limits! {
         #[arg(long = "user-limit", value_name = "GPUS|none", value_parser = gpus)]
         #[serde(deserialize_with = "cleared")]
         user_limit_gpus: Option<Setting<u64>>,
+        /// Requests per minute that the members' API keys may send together, or `none` [default: none]
+        #[arg(long, value_name = "N|none", value_parser = rate)]
+        #[serde(deserialize_with = "cleared")]
+        rpm: Option<Setting<u64>>,
+        /// Tokens per minute that the members' API keys may use together, or `none` [default: none]
+        #[arg(long, value_name = "N|none", value_parser = rate)]
+        #[serde(deserialize_with = "cleared")]
+        tpm: Option<Setting<u64>>,
         /// Allow the name of a tenant, whose Unix accounts then belong to colleagues.
         ///
         /// The tenant's tokens keep working as before, outside the team, until you remove them.
@@ -90,7 +98,7 @@ impl TeamRequest {
         old: Option<v1::Team>,
         request: Option<v1::RequestId>,
     ) -> v1::SetTeamRequest {
-        let v1::Team { account, mut queue, .. } = old.unwrap_or_default();
+        let v1::Team { account, mut queue, token_limits, .. } = old.unwrap_or_default();
         let mut spec = account.and_then(|account| account.spec).unwrap_or_default();
         name.clone_into(&mut spec.name);
         self.change_limits(spec.limits.get_or_insert_default());
@@ -106,7 +114,11 @@ impl TeamRequest {
             spec.by_model.retain(|old| !old.gpu_model.eq_ignore_ascii_case(&new.gpu_model));
             spec.by_model.extend(new.limit_gpus.is_some().then_some(new));
         }
+        let mut token_limits = token_limits.unwrap_or_default();
+        set(&mut token_limits.requests_per_minute, self.rpm, |new| new.0);
+        set(&mut token_limits.tokens_per_minute, self.tpm, |new| new.0);
         v1::SetTeamRequest {
+            token_limits: Some(token_limits),
             request,
             account: Some(spec),
             queue,

@@ -1,4 +1,4 @@
-//! Detects GPU work between two samples. NVML's utilization covers as little as 1/6 second, so a job that works in short
+//! Measures GPU work between two samples. NVML's utilization covers as little as 1/6 second, so a job that works in short
 //! bursts could otherwise be canceled as idle.
 
 use std::{
@@ -9,21 +9,21 @@ use std::{
 
 const PERIOD: Duration = Duration::from_millis(150);
 
-/// Polls each GPU until it is busy or `wait` returns. Returns the result of `wait`, and the GPUs that were busy.
-pub(super) fn busy_during<G: Send, T>(
-    mut gpus: Vec<G>,
-    is_busy: impl Fn(&G) -> bool + Send,
+/// Polls each GPU until `wait` returns. Returns the result of `wait`, and each GPU's mean utilization, rounded up.
+pub(super) fn loads_during<G: Send, T>(
+    gpus: Vec<G>,
+    percent: impl Fn(&G) -> u32 + Send,
     wait: impl FnOnce() -> T,
-) -> (T, Vec<G>) {
+) -> (T, Vec<(G, u32)>) {
     thread::scope(|scope| {
         let (stop, stopped) = mpsc::channel::<()>();
         let poller = scope.spawn(move || {
-            let mut busy = Vec::new();
-            while !gpus.is_empty() && stopped.recv_timeout(PERIOD) == Err(RecvTimeoutError::Timeout)
-            {
-                busy.extend(gpus.extract_if(.., |gpu| is_busy(gpu)));
+            let (mut sums, mut polls) = (vec![0_u32; gpus.len()], 0);
+            while stopped.recv_timeout(PERIOD) == Err(RecvTimeoutError::Timeout) {
+                sums.iter_mut().zip(&gpus).for_each(|(sum, gpu)| *sum += percent(gpu));
+                polls += 1;
             }
-            busy
+            gpus.into_iter().zip(sums.into_iter().map(|sum| sum.div_ceil(polls.max(1)))).collect()
         });
         let result = wait();
         drop(stop);
@@ -38,9 +38,8 @@ mod tests {
     #[test]
     fn one_busy_reading_is_enough() {
         let (readings, next) = mpsc::sync_channel(0);
-        let is_busy = move |_: &char| next.recv().unwrap_or(false);
-        let wait =
-            move || [false, false, false, true, false].map(|busy| readings.send(busy).unwrap());
-        assert_eq!(busy_during(vec!['a', 'b'], is_busy, wait).1, ['b']);
+        let percent = move |_: &char| next.recv().unwrap_or(0);
+        let wait = move || [0, 0, 0, 1, 0, 0].map(|percent| readings.send(percent).unwrap());
+        assert_eq!(loads_during(vec!['a', 'b'], percent, wait).1, [('a', 0), ('b', 1)]);
     }
 }

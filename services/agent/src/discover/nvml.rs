@@ -17,7 +17,7 @@ use nvml_wrapper::{
 };
 
 use super::{
-    bursts::busy_during,
+    bursts::loads_during,
     fabric,
     gpu::{Discovery, Fabric, Gpu, Load, Program, Usage, bus_id, ordered},
     recovery::Action,
@@ -170,10 +170,10 @@ pub(super) fn watch(
     let mut events = listen(&nvml)?;
     let mut wait_ms = 0;
     loop {
-        let is_busy =
-            |device: &Device<'_>| device.utilization_rates().is_ok_and(|rates| rates.gpu > 0);
-        let (event, busy) = busy_during(devices(&nvml)?, is_busy, || events.wait(wait_ms));
-        let busy: Vec<String> = busy.iter().filter_map(|device| device.uuid().ok()).collect();
+        let percent = |device: &Device<'_>| device.utilization_rates().map_or(0, |rates| rates.gpu);
+        let (event, means) = loads_during(devices(&nvml)?, percent, || events.wait(wait_ms));
+        let means: Vec<(String, u32)> =
+            means.iter().filter_map(|(device, mean)| Some((device.uuid().ok()?, *mean))).collect();
         let event = match event {
             Ok(event) => event.device.uuid().ok().zip(event.event_data.map(xid)),
             Err(NvmlError::Timeout) => None,
@@ -185,7 +185,7 @@ pub(super) fn watch(
             }
             Err(error) => return Err(error),
         };
-        let gpus = devices(&nvml)?.iter().filter_map(|device| health(device, &busy)).collect();
+        let gpus = devices(&nvml)?.iter().filter_map(|device| health(device, &means)).collect();
         let Some(next_ms) = tell(event, gpus) else { return Ok(()) };
         wait_ms = next_ms;
     }
@@ -216,9 +216,9 @@ fn xid(error: XidError) -> u64 {
     }
 }
 
-/// Returns `None` if the UUID cannot be read, because the GPU is falling off the bus. The GPUs that were `busy`
-/// since the previous sample have a utilization of at least 1%.
-fn health(device: &Device<'_>, busy: &[String]) -> Option<Health> {
+/// Returns `None` if the UUID cannot be read, because the GPU is falling off the bus. A GPU's utilization is at
+/// least its mean since the previous sample, which `means` has by UUID.
+fn health(device: &Device<'_>, means: &[(String, u32)]) -> Option<Health> {
     let uuid = device.uuid().ok()?;
     let (action, fabric) = (recovery_action(device), fabric::query(device));
     Some(Health {
@@ -230,7 +230,10 @@ fn health(device: &Device<'_>, busy: &[String]) -> Option<Health> {
         driver_version: device.nvml().sys_driver_version().ok(),
         action,
         load: device.utilization_rates().ok().map(|rates| Load {
-            percent: rates.gpu.max(busy.contains(&uuid).into()),
+            percent: means
+                .iter()
+                .filter(|(own, _)| *own == uuid)
+                .fold(rates.gpu, |most, (_, mean)| most.max(*mean)),
             power_watts: device.power_usage().map_or(0, |milliwatts| milliwatts / 1_000),
             throttled: super::throttle::reasons(device),
             memory_mib: device.memory_info().map_or(0, |memory| memory.used >> 20),

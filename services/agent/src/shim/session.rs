@@ -35,7 +35,7 @@ use rowen_session::CHUNK_BYTES;
 
 pub use self::pmix::run_server as run_pmix_server;
 use self::{client::Client, group::Group, pipe::Pipe, task::Task};
-use super::program::StartError;
+use super::{program::StartError, warnings};
 use crate::{
     clock,
     core::LAUNCH_FAILED,
@@ -108,6 +108,8 @@ struct Session {
     is_abandoned: bool,
     /// The deadline in the last notice that the client was sent.
     noticed_ms: u64,
+    /// The time of the last warning that the client was sent, or that preceded the session.
+    warned_ms: u64,
     /// Keeps other steps from choosing the same rendezvous port.
     ports: Ports,
 }
@@ -144,6 +146,7 @@ impl Session {
             kill_at_ms: None,
             attended_ms: clock::boottime_ms(),
             noticed_ms: 0,
+            warned_ms: warnings::latest().map_or(0, |(at_ms, _)| at_ms),
             is_abandoned: false,
             ports: Ports::new("0.0.0.0", getrandom::u64().unwrap_or(0)),
             dir,
@@ -306,6 +309,11 @@ impl Session {
     /// Handles the end of the task, preemption notices and deadlines.
     fn tick(&mut self, now: u64) {
         let notice = self.forward_notice();
+        if let Some((at_ms, text)) = warnings::latest().filter(|(at_ms, _)| *at_ms > self.warned_ms)
+        {
+            self.warned_ms = at_ms;
+            self.client.send(Body::Notice(text));
+        }
         self.group.tasks.iter().for_each(Task::repeat_end_of_input);
         if self.client.is_connected() || !self.task.lease_file.with_file_name(ONLINE).exists() {
             self.attended_ms = now;

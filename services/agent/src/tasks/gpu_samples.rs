@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use rowen_api::v1::{GpuActivity, GpuSample};
 
+use super::gpu_time::GAP_MS;
 use crate::{core::TaskKey, discover::Load};
 
 /// One day of the driver's samples, in 45 KiB.
@@ -14,8 +15,6 @@ const ENDED_RINGS: usize = 64;
 const SENT_SAMPLES: usize = 120;
 /// The period of the mean utilization in heartbeats.
 const RECENT_MS: u64 = 300_000;
-/// After a longer time without samples, a GPU may have been busy unobserved.
-const GAP_MS: u64 = 90_000;
 
 /// The tenant, and the name of the task's directory. Requests identify a task by these.
 pub(crate) type Name = (String, String);
@@ -30,6 +29,7 @@ pub(crate) struct GpuSamples {
 
 struct Ring {
     name: Name,
+    idle_percent: u32,
     /// For each of the task's GPUs that is idle, the time of its first idle sample.
     idle_since_ms: BTreeMap<u32, Option<u64>>,
     samples: VecDeque<Sample>,
@@ -46,7 +46,8 @@ struct Sample {
 impl GpuSamples {
     pub(super) fn begin(&mut self, key: TaskKey, name: Name, gpus: &[u32]) {
         let idle_since_ms = gpus.iter().map(|gpu| (*gpu, None)).collect();
-        self.running.insert(key, Ring { name, idle_since_ms, samples: VecDeque::new() });
+        self.running
+            .insert(key, Ring { name, idle_percent: 0, idle_since_ms, samples: VecDeque::new() });
     }
 
     /// Stops sampling the tasks for which `has_ended` returns true.
@@ -56,7 +57,12 @@ impl GpuSamples {
         self.ended.drain(..self.ended.len().saturating_sub(ENDED_RINGS));
     }
 
-    pub(crate) fn record(&mut self, loads: &BTreeMap<u32, Load>, now: u64) {
+    /// Sets the highest utilization at which a GPU of a task is idle.
+    pub(super) fn set_threshold(&mut self, key: &TaskKey, percent: u32) {
+        self.running.get_mut(key).into_iter().for_each(|ring| ring.idle_percent = percent);
+    }
+
+    pub(super) fn record(&mut self, loads: &BTreeMap<u32, Load>, now: u64) {
         self.news = self
             .running
             .iter_mut()
@@ -93,7 +99,7 @@ impl Ring {
     ) -> Option<GpuActivity> {
         let is_continuous = self.samples.back().is_some_and(|last| now <= last.at_ms + GAP_MS);
         for (gpu, since_ms) in &mut self.idle_since_ms {
-            let is_idle = loads.get(gpu).is_some_and(|load| load.percent == 0);
+            let is_idle = loads.get(gpu).is_some_and(|load| load.percent <= self.idle_percent);
             *since_ms = is_idle.then(|| since_ms.filter(|_| is_continuous).unwrap_or(now));
         }
         let own: Vec<&Load> = self.idle_since_ms.keys().filter_map(|gpu| loads.get(gpu)).collect();

@@ -9,11 +9,11 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use rowen_api::v1::{DesiredStep, LogChunk, ReadLog, StepPartUsage, TaskUsage, ThrottledGpu};
+use rowen_api::v1::{DesiredTask, LogChunk, ReadLog, StepPartUsage, TaskUsage, ThrottledGpu};
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
-use super::{gpu_samples::GpuSamples, step_usage::StepMeters, task_dir};
+use super::{gpu_samples::GpuSamples, gpu_time::GpuClock, step_usage::StepMeters, task_dir};
 use crate::{
     core::{StepKey, TaskKey},
     discover::Load,
@@ -28,7 +28,7 @@ use crate::{
 const LOOK_MS: u64 = 10_000;
 /// Scripts and steps are sampled after this time, and then at growing intervals, so that short steps have figures too.
 const FIRST_LOOK_MS: u64 = 1_000;
-/// A GPU is idle if its load has been 0 in every sample for this long.
+/// A GPU is idle if its load has been within the threshold in every sample for this long.
 const IDLE_MS: u64 = 3_600_000;
 /// Throttling and watts are no longer reported if the driver has not confirmed them for this long.
 const SAMPLE_MS: u64 = 90_000;
@@ -65,6 +65,8 @@ struct Saved {
     gpu_load_sum: u64,
     peak_gpu_memory_mib: u64,
     parts: Sample,
+    #[serde(default)]
+    gpu_time_us: [u64; 2],
 }
 
 struct Meter {
@@ -79,6 +81,7 @@ struct Meter {
     parts: StepMeters,
     /// When each of the task's GPUs was last seen busy, by ordinal.
     busy_ms: BTreeMap<u32, u64>,
+    clock: GpuClock,
 }
 
 impl Meter {
@@ -92,8 +95,14 @@ impl Meter {
         let TaskUsage { peak_memory_mib, gpu_samples, gpu_load_sum, peak_gpu_memory_mib, .. } =
             self.usage;
         let parts = self.parts.highest();
-        let saved =
-            Saved { peak_memory_mib, gpu_samples, gpu_load_sum, peak_gpu_memory_mib, parts };
+        let saved = Saved {
+            peak_memory_mib,
+            gpu_samples,
+            gpu_load_sum,
+            peak_gpu_memory_mib,
+            parts,
+            gpu_time_us: self.clock.sums_us,
+        };
         Some((self.dir.as_ref()?.join(SAVED_FILE), saved))
     }
 }
@@ -126,6 +135,7 @@ impl Meters {
                 usage: TaskUsage::default(),
                 parts,
                 busy_ms,
+                clock: GpuClock::new(now),
             },
         );
     }
@@ -138,6 +148,7 @@ impl Meters {
         meter.usage.gpu_samples = saved.gpu_samples;
         meter.usage.gpu_load_sum = saved.gpu_load_sum;
         meter.usage.peak_gpu_memory_mib = saved.peak_gpu_memory_mib;
+        meter.clock.sums_us = saved.gpu_time_us;
         meter.parts.resume(saved.parts, meter.since_ms);
     }
 
@@ -155,8 +166,11 @@ impl Meters {
     }
 
     /// Stops measuring a task.
-    pub(crate) fn end(&mut self, key: TaskKey) {
-        let Some(meter) = self.tasks.get_mut(&key) else { return };
+    pub(crate) fn end(&mut self, key: TaskKey, now: u64) {
+        let Some(meter) = self.tasks.get_mut(&key).filter(|meter| meter.dir.is_some()) else {
+            return;
+        };
+        meter.clock.count_until(now);
         meter.usage.idle_gpus.clear();
         meter.dir = None;
         self.samples.end(|other| *other == key);
@@ -195,18 +209,18 @@ impl Meters {
         self.samples.end(|key| !is_known(key));
     }
 
-    /// Follows the steps in the desired state. A task that has left it keeps its steps for its last report.
-    pub(crate) fn follow<'a>(
-        &mut self,
-        steps_of: impl Fn(&TaskKey) -> Option<&'a [DesiredStep]>,
-        now: u64,
-    ) {
+    /// Follows the steps and the idle threshold in the desired state. A task that has left it keeps them for its last report.
+    pub(crate) fn follow(&mut self, wanted: &BTreeMap<TaskKey, DesiredTask>, now: u64) {
         if now < self.followed_ms + FIRST_LOOK_MS / 4 {
             return;
         }
         self.followed_ms = now;
         for (key, meter) in &mut self.tasks {
-            steps_of(key).into_iter().for_each(|steps| meter.parts.want(steps, now));
+            let Some(task) = wanted.get(key) else { continue };
+            meter.parts.want(&task.steps, now);
+            let milli = if task.gpu_milli == 0 { 1_000 } else { task.gpu_milli.into() };
+            meter.clock.rule = task.idle_percent.map(|percent| (percent, milli));
+            self.samples.set_threshold(key, task.idle_percent());
         }
     }
 
@@ -273,6 +287,14 @@ impl Meters {
         self.sample_expires_ms = now + SAMPLE_MS;
     }
 
+    /// Records which GPUs are idle. Simulated GPUs have no other figures.
+    pub(crate) fn saw_activity(&mut self, loads: &BTreeMap<u32, Load>, now: u64) {
+        self.samples.record(loads, now);
+        for meter in self.tasks.values_mut().filter(|meter| meter.dir.is_some()) {
+            meter.clock.sample(meter.busy_ms.keys().copied(), loads, now);
+        }
+    }
+
     /// Records a sample of the GPUs. A GPU whose load the driver does not report never counts as idle.
     pub(crate) fn saw_gpus(&mut self, loads: &BTreeMap<u32, Load>, now: u64) {
         let all = loads
@@ -285,8 +307,8 @@ impl Meters {
         self.throttled
             .retain(|one| one.reasons != ["hardware_slowdown"] || earlier.contains(&one.gpu));
         self.sample_expires_ms = now + SAMPLE_MS;
-        self.samples.record(loads, now);
-        for Meter { usage, busy_ms, .. } in
+        self.saw_activity(loads, now);
+        for Meter { usage, busy_ms, clock, .. } in
             self.tasks.values_mut().filter(|meter| meter.dir.is_some())
         {
             for load in busy_ms.keys().filter_map(|gpu| loads.get(gpu)) {
@@ -294,9 +316,10 @@ impl Meters {
                 usage.gpu_load_sum += u64::from(load.percent);
                 usage.peak_gpu_memory_mib = usage.peak_gpu_memory_mib.max(load.memory_mib);
             }
+            let (threshold, _) = clock.rule.unwrap_or_default();
             let busy = busy_ms
                 .iter_mut()
-                .filter(|(gpu, _)| loads.get(gpu).is_none_or(|load| load.percent > 0));
+                .filter(|(gpu, _)| loads.get(gpu).is_none_or(|load| load.percent > threshold));
             busy.for_each(|(_, at_ms)| *at_ms = now);
             let idle = busy_ms.iter().filter(|(_, at_ms)| now >= *at_ms + IDLE_MS);
             usage.idle_gpus = idle.map(|(gpu, _)| *gpu).collect();
@@ -324,7 +347,15 @@ impl Meters {
     pub(crate) fn of(&self, key: &TaskKey) -> Option<TaskUsage> {
         self.tasks
             .get(key)
-            .map(|meter| TaskUsage { script: meter.parts.script(), ..meter.usage.clone() })
+            .map(|meter| {
+                let [active_gpu_ms, idle_gpu_ms] = meter.clock.sums_us.map(|us| us / 1_000);
+                TaskUsage {
+                    script: meter.parts.script(),
+                    active_gpu_ms,
+                    idle_gpu_ms,
+                    ..meter.usage.clone()
+                }
+            })
             .filter(|usage| *usage != TaskUsage::default())
     }
 

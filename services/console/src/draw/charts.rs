@@ -13,6 +13,10 @@ pub(crate) const USES: [(&str, &str); 6] = [
     ("down", "Down"),
 ];
 
+/// The style class of each of [`rowen_views::ledger::LAYERS`].
+pub(crate) const LAYERS: [&str; 7] =
+    ["training", "held", "sky", "fillers", "leased", "idle", "down"];
+
 /// The GPUs of a guest between two visits, which no total includes.
 pub(crate) const ABSENT: (&str, &str) = ("absent", "Absent guest");
 

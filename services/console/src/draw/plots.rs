@@ -3,11 +3,11 @@
 use std::fmt::Write as _;
 
 use maud::{Markup, html};
-use rowen_api::v1::UseSample;
-use rowen_views::words;
+use rowen_api::v1::{LedgerRow, UseSample};
+use rowen_views::{ledger, words};
 use serde_json::json;
 
-use super::charts::{USES, counts};
+use super::charts::{LAYERS, USES, counts};
 use crate::widgets::number;
 
 /// The most positions at which a chart shows its values on hover.
@@ -124,6 +124,42 @@ pub fn round_up(value: u64) -> u64 {
     let steps =
         [2, 4, 5, 10, 20].map(|halves| (magnitude.saturating_mul(halves) / 2).saturating_mul(4));
     steps.into_iter().find(|most| *most >= value).unwrap_or(value)
+}
+
+/// A stacked column for each day, with the share of each layer. Days that are not recorded are shaded.
+pub(crate) fn days(rows: &[LedgerRow]) -> Markup {
+    let width = 1_000.0 / rows.len().max(1) as f64;
+    let (mut paths, mut readings) = (<[String; 7]>::default(), Vec::new());
+    for (at, row) in rows.iter().enumerate() {
+        let (x, mut y) = (width * (at as f64 + 0.1), 200.0);
+        let mut text =
+            format!("{}\n{}", row.day(), if row.is_recorded { "" } else { "Not recorded" });
+        let sums = row.sums.unwrap_or_default();
+        for (layer, gpu_ms) in
+            ledger::layers(&sums).into_iter().enumerate().filter(|(_, ms)| *ms > 0)
+        {
+            let height = 200.0 * gpu_ms as f64 / sums.gpu_ms as f64;
+            y -= height;
+            let _ = write!(paths[layer], "M{x:.1} {y:.1}h{:.1}v{height:.1}H{x:.1}z", width * 0.8);
+            let _ = writeln!(text, "{}: {}", ledger::LAYERS[layer], words::gpu_hours(gpu_ms));
+        }
+        readings.push(((x + width * 0.4) as u64, 0, text, false));
+    }
+    let unrecorded = rows.iter().filter(|row| !row.is_recorded).count();
+    let plot = html! {
+        @if unrecorded > 0 { rect.faint width=(format!("{:.1}", width * unrecorded as f64)) height="200" {} }
+        @for (class, path) in LAYERS.iter().zip(paths) { path class=(class) d=(path) {} }
+    };
+    let ticks = html! { @for row in rows.first().into_iter().chain(rows[1.min(rows.len())..].last()) {
+        span { (row.day()) @if !row.is_recorded { " (not recorded)" } }
+    } };
+    frame(
+        "Share of GPU time by day",
+        (100, |percent| format!("{percent}%")),
+        ticks,
+        &readings,
+        plot,
+    )
 }
 
 /// A stacked area chart of at least two samples.

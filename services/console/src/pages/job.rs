@@ -221,6 +221,7 @@ fn about(visit: &Visit, message: &v1::Job, job: &JobView) -> Markup {
             ("Last checkpoint", at(job.checkpoint_unix_ms)),
             ("Ended", at(job.ended_unix_ms)),
             ("GPU time", html! { @if job.gpu_ms > 0 { (words::gpu_hours(job.gpu_ms)) } }),
+            ("Allocated but idle", html! { (job.wasted_text().unwrap_or_default()) }),
             ("GPU utilization", html! { @if let Some(percent) = usage.and_then(|usage| usage.gpu_load_percent) { (percent) "%" } }),
             ("CPU time", html! { @if let Some(usage) = usage { (words::span(usage.cpu_ms)) } }),
             ("Peak memory", html! { @if let Some(usage) = usage { (words::memory(usage.peak_memory_mib)) } }),

@@ -26,13 +26,15 @@ pub(super) async fn section(visit: &Visit, curl: String) -> Result<Markup> {
     keys.retain(|key| key.state != "revoked" || key.spent_month_micros > 0);
     let is_long = keys.len() > SHOWN;
     keys.retain(|key| {
-        [&key.name, &key.tenant, &key.hint].iter().any(|text| text.contains(visit.field("q")))
+        [&key.name, &words::key_owner(key), &key.hint]
+            .iter()
+            .any(|text| text.contains(visit.field("q")))
     });
     let row = |key: &v1::ApiKey| {
         let used = key.used.unwrap_or_default();
         html! {
             td { a href=(url(&["keys", &key.id.to_string()], &[])) { (key.name) } span.muted { " …" (key.hint) } }
-            td { (key.tenant) }
+            td { (words::key_owner(key)) }
             td { (badge(&key.state)) }
             td.number { (number(used.requests)) }
             td.number { (number(used.input_tokens + used.cached_tokens + used.output_tokens)) }
@@ -138,7 +140,7 @@ pub(super) async fn show(visit: &Visit, id: &str) -> Result<Page> {
             ("Sites", html! { (key.sites.join(", ")) }),
             ("Requests per minute", limit(limits.requests_per_minute)),
             ("Tokens per minute", limit(limits.tokens_per_minute)),
-            ("Buyer", html! { (key.tenant) }),
+            (if key.team.is_empty() { "Buyer" } else { "Owner" }, html! { (words::key_owner(&key)) }),
             ("Member", html! { (key.member) }),
             ("Options", html! { (words::key_options(&key)) }),
             ("Secret", html! { "…" (key.hint) }),
@@ -191,12 +193,13 @@ pub(super) async fn create(visit: &Visit) -> Result<Reply> {
         // The secret is shown only once, so nothing may fail after the key exists.
         let (mut models, traffic) = catalog(visit).await?;
         let request = form.request::<NewKeyRequest>(visit)?.message(visit.call.request.clone())?;
-        let v1::CreatedKey { key, secret } = visit.call.models().create_key(request).await?.into_inner();
+        let v1::CreatedKey { key, secret, warnings } = visit.call.models().create_key(request).await?.into_inner();
         let key = key.unwrap_or_default();
         models.retain(|model| key.models.is_empty() || key.models.contains(&model.name));
         let body = html! {
             h1 { "Key " (key.name) }
             section.card {
+                @for warning in &warnings { p.notice { (crate::widgets::sentence(warning)) } }
                 p.notice { "Copy the key now. It is not shown again." @if let Some(unix_ms) = key.expires_unix_ms { " It expires on " (time(unix_ms)) "." } }
                 (copyable(&secret)) (hidden("key", &secret))
                 h2 { "Try it" }

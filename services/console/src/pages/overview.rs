@@ -42,6 +42,7 @@ pub(super) async fn show(visit: &Visit) -> Result<Page> {
         ));
     }
     let goodput = super::goodput::of_cluster(visit).await;
+    let ledger = super::ledger::of_cluster(visit).await;
     let power = super::power::limits(visit).await;
     let guests = guests(visit).await;
     let earnings = match overview.revenue {
@@ -69,6 +70,7 @@ pub(super) async fn show(visit: &Visit) -> Result<Page> {
                 }))
             }
         }
+        (ledger)
         (guests)
         (power)
         (card("history", "GPUs over time", history))

@@ -76,6 +76,12 @@ fn fields(queue: &v1::Queue) -> Vec<Field> {
             .editing(span(policy.idle_warn_ms), "none"),
         line("Cancel idle jobs after", "idle-stop", "Never, or such as 2h")
             .editing(span(policy.idle_stop_ms), "none"),
+        line("Idle GPU: utilization up to (%)", "idle-threshold", "0")
+            .editing(policy.idle_threshold_percent, "none"),
+        line("Idle job: share of its GPUs (%)", "idle-share", "100")
+            .editing(policy.idle_gpus_percent, "none"),
+        line("Longest idle start", "max-idle-start", "None, or such as 1h")
+            .editing(span(policy.max_idle_start_ms), "none"),
         line("Jobs that checkpoint on notice: up to GPUs", "checkpoint-on-notice-gpus", "None")
             .editing(policy.checkpoint_on_notice_gpus, "none"),
         line("Default CPUs per GPU", "default-cpus-per-gpu", "None")

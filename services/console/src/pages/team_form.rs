@@ -30,6 +30,9 @@ fn fields(team: v1::Team) -> Vec<Field> {
         line("Default queue", "queue", "Its own, or the parent's").editing(own.queue, "none"),
         line("GPU limit", "limit", "None").editing(own.limit_gpus, "none"),
         line("GPU limit for each user", "user-limit", "None").editing(own.user_limit_gpus, "none"),
+        line("Requests per minute to hosted models", "rpm", "None")
+            .editing(own.requests_per_minute, "none"),
+        line("Tokens per minute", "tpm", "None").editing(own.tokens_per_minute, "none"),
         line("Fair-share weight", "weight", "1").editing(some(own.weight.into()), "1"),
         Field::heading(
             "Limits on jobs and GPU-hours",

@@ -96,7 +96,12 @@ impl Authenticator {
             return Err(Failure::new(403, "key_suspended", message));
         }
         if key.expires_unix_ms.is_some_and(|at_ms| at_ms <= self.clock.unix_ms()) {
-            let message = "the API key has expired; extend it with `rowen key set --expires`";
+            let message = match key.teams.is_empty() {
+                true => "the API key has expired; extend it with `rowen key set --expires`",
+                false => {
+                    "the API key has expired, or its owner has not logged in for 30 days; create another with `rowen key create`"
+                }
+            };
             return Err(Failure::new(401, "key_expired", message));
         }
         Ok(Caller { key: key.clone(), tenant: tenant.clone() })

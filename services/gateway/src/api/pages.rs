@@ -41,7 +41,7 @@ pub(crate) fn balance(Caller { key, tenant }: &Caller, now_ms: u64) -> String {
         let remaining = budget_left_micros(key, now_ms).map(amount);
         json!({"limit": amount(budget.amount_micros), "remaining": remaining, "period": budget.period})
     });
-    let remaining = (!is_confined(key)).then_some(credit);
+    let remaining = (!is_confined(key) && key.teams.is_empty()).then_some(credit);
     json!({"object": "balance", "currency": "USD", "remaining": remaining, "budget": budget})
         .to_string()
 }

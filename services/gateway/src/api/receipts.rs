@@ -44,6 +44,8 @@ pub(crate) async fn serve(
         let message = "this API key can read only its own receipts; remove the parameter key";
         return Err(Failure::new(403, "inference_only", message));
     }
+    // A personal key has no invoice with which to compare a month.
+    query.month.take_if(|_| !key.teams.is_empty());
     let mut memory = archive.readers.reserve(&key.tenant);
     memory.resize(READER_BYTES)?;
     let found = match (head.method.as_str(), &segments(head)[1..]) {

@@ -71,7 +71,7 @@ pub(crate) fn unaffordable(is_budget: bool) -> Failure {
     Failure::new(429, code, message)
 }
 
-/// Charges a request and its estimated `tokens` to the limits of the key, the buyer and the model, and writes the rate
+/// Charges a request and its estimated `tokens` to the limits of the key, the buyer or teams, and the model, and writes the rate
 /// limit headers. Returns the token buckets that were charged, with their limits.
 pub(crate) fn check_rates(
     billing: &Billing,
@@ -102,9 +102,10 @@ pub(crate) fn check_rates(
     }
     if let Some((wait_ms, id, limit)) = longest {
         let unit = if id.counts_tokens { "tokens" } else { "requests" };
+        let team = id.tenant.strip_prefix('@').map(|team| format!("team {team} is limited"));
         let owner = match (id.key, id.model.is_empty()) {
             (0, false) => "the model is rationed",
-            (0, true) => "the account is limited",
+            (0, true) => team.as_deref().unwrap_or("the account is limited"),
             _ => "the API key is limited",
         };
         let message =
@@ -131,6 +132,12 @@ fn buckets(caller: &Caller, model: &Model, route: Route) -> Vec<(BucketId, u64)>
     if requests_per_minute.or(tokens_per_minute).is_some() {
         let id = BucketId { tenant: caller.key.tenant.clone(), ..BucketId::default() };
         add(&RateLimits { requests_per_minute, tokens_per_minute }, id);
+    }
+    for team in &caller.key.teams {
+        add(
+            &team.limits.unwrap_or_default(),
+            BucketId { tenant: format!("@{}", team.name), ..BucketId::default() },
+        );
     }
     if let Some(limits) = &model.row.ration {
         // A ration does not take away throughput that the buyer has reserved.

@@ -89,7 +89,8 @@ impl Watcher {
         let site = self.config.site.clone().unwrap_or_default();
         let gateway = self.reports.id.clone();
         // For 0.6.0: its replicas nest the instances in their models without `separate_instances`.
-        let request = WatchCatalogRequest { gateway, site, separate_instances: true };
+        let request =
+            WatchCatalogRequest { gateway, site, separate_instances: true, knows_teams: true };
         loop {
             self.plane.replicas.inform(&mut client);
             let why = match client.watch_catalog(request.clone()).await {

@@ -43,7 +43,7 @@ const POLICY: &[(&str, &[&str])] = &[
     ("operator/ann", &["operate"]),
     ("token viewer", &["see jobs", "see all"]),
     ("token viewer of lab", &["see jobs"]),
-    ("token submitter", &["see jobs", "submit jobs", "see all"]),
+    ("token submitter", &["see jobs", "submit jobs", "see all", "use models"]),
     ("token submitter of lab", &["see jobs", "submit jobs"]),
     (
         "token auditor",
@@ -72,6 +72,7 @@ const POLICY: &[(&str, &[&str])] = &[
 
 const SEE_JOBS: &[&str] = &[
     "AccessService/GetLogSharing",
+    "QueueService/GetLedger",
     "QueueService/GetReport",
     "QueueService/ListLimits",
     "ConsoleService/GetJobGpus",
@@ -108,6 +109,7 @@ const SUBMIT_JOBS: &[&str] = &[
 ];
 /// Shows how much of the cluster is used and reserved, and by whom, but no jobs.
 const SEE_USAGE: &[&str] = &[
+    "QueueService/GetLedger",
     "QueueService/GetReport",
     "QueueService/ListLimits",
     "QueueService/ListQueues",
@@ -210,6 +212,7 @@ fn allows(may: &[&str], service: &str, method: &str) -> bool {
             "see all" => found(SEE_USAGE) || found(SEE_ALL),
             "see market" => found(SEE_MARKET),
             "buy" => found(BUY),
+            "use models" => (found(BUY) || found(SEE_MARKET)) && service == "ModelService",
             "machines" => found(MACHINES),
             "operate" => !found(MACHINES) && method != "IntroduceUser",
             rpc => is_in(&[rpc], service, method),

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use rowen_api::v1;
+use rowen_state::model::Feature;
 use rowen_state::{
     Cluster,
     command::Command,
@@ -75,6 +76,19 @@ fn desired_task(
         let watched = cluster.role_of(job).map_or(job, |(whole, _)| whole);
         task.progress =
             watched.spec.control.progress.as_deref().map(super::control::progress_to_proto);
+        if cluster.has(Feature::Ledger) && !task.gpus.is_empty() {
+            task.idle_percent =
+                Some(cluster.policies(&job.spec.queue).idle_rules().threshold_percent);
+        }
+        let warning =
+            watched.idle_warning.as_deref().filter(|one| one.at_ms >= allocation.bound_ms);
+        task.warning = warning.and_then(|warning| {
+            let words = Words::new(cluster, Reader::Tenant(&allocation.tenant));
+            Some(v1::TaskWarning {
+                unix_ms: warning.at_ms,
+                text: words.event(Some(watched), &warning.note()?).sentence,
+            })
+        });
         task.diagnose = job.current_hang().is_some();
         task.kind = super::step::kind_to_proto(&job.spec);
         task.steps = super::step::desired_steps(cluster, allocation, task.rank);
@@ -257,7 +271,7 @@ fn task(cluster: &Cluster, allocation: &Allocation, rank: usize, now_ms: u64) ->
             kind: stop_kind(cluster, allocation, stop.reason).into(),
             reason: match allocation.owner {
                 Owner::Gang { .. } if stops_for_idleness(cluster, allocation) => {
-                    "cancelled, because all of its GPUs are idle".to_owned()
+                    "cancelled, because its GPUs are idle".to_owned()
                 }
                 Owner::Gang { .. } => Words::new(cluster, Reader::Tenant(&allocation.tenant))
                     .gang_stop(allocation, stop.reason),
@@ -284,6 +298,8 @@ fn task(cluster: &Cluster, allocation: &Allocation, rank: usize, now_ms: u64) ->
         signals: BTreeMap::new(),
         progress: None,
         diagnose: false,
+        idle_percent: None,
+        warning: None,
         kind: String::new(),
         steps: Vec::new(),
         slurm: if program.run.is_slurm() { (*program.run.slurm).clone() } else { BTreeMap::new() },

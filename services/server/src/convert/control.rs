@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use rowen_api::v1::{self, change_job_request::Change, job_settings::TimeLimit};
 use rowen_convert::{hosts, signal_from_proto};
+use rowen_state::scheduler::jobs::GpuTime;
 use rowen_state::{
     messages::Words,
     model::{Dependency, FieldError, JobChange, NewLimit, ReplicaRange, Settings, Signal},
@@ -86,6 +87,7 @@ pub(super) fn usage_from_proto(usage: &v1::TaskUsage) -> Usage {
         peak_gpu_memory_mib: usage.peak_gpu_memory_mib,
         idle_gpus: usage.idle_gpus.iter().copied().filter(|gpu| *gpu < 64).collect(),
         script: usage.script.as_ref().map(process_from_proto).into(),
+        gpu_time: GpuTime { active_ms: usage.active_gpu_ms, idle_ms: usage.idle_gpu_ms }.into(),
     }
 }
 
@@ -99,5 +101,7 @@ pub(crate) fn usage_to_proto(usage: Usage) -> Option<v1::TaskUsage> {
         peak_gpu_memory_mib: usage.peak_gpu_memory_mib,
         idle_gpus: ordinals(usage.idle_gpus),
         script: usage.script.map(process_to_proto),
+        active_gpu_ms: usage.gpu_time.active_ms,
+        idle_gpu_ms: usage.gpu_time.idle_ms,
     })
 }

@@ -29,6 +29,7 @@ fn serve_to_proto(serve: &Serve) -> v1::Serve {
         }),
         concurrency: serve.concurrency,
         tenant: on_wire(serve.tenant.clone()),
+        teams: serve.teams.to_vec(),
     }
 }
 

@@ -75,7 +75,9 @@ pub(crate) fn key_to_proto(key: &ApiKey, now_ms: u64) -> v1::ApiKey {
     v1::ApiKey {
         id: key.id.0,
         name: key.name.clone(),
-        tenant: key.tenant.clone(),
+        tenant: if key.team.is_some() { String::new() } else { key.tenant.clone() },
+        team: key.team.as_ref().map(|team| team.name().to_owned()).unwrap_or_default(),
+        ends_unix_ms: key.team.as_ref().and_then(|team| team.ends_ms),
         state: key.state(now_ms).as_str().into(),
         hint: key.hint.clone(),
         models: key.models.clone(),

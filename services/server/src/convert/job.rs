@@ -55,6 +55,7 @@ pub(crate) fn job_spec_to_proto(
         no_tolerance: *control.no_tolerance,
         failure_notice_ms: *control.failure_notice_ms,
         share_logs: *control.shares_logs,
+        idle_start_ms: *control.idle_start_ms,
         checkpoint_resets_restarts: *control.checkpoint_resets_restarts,
         checkpoint_on_notice: *control.checkpoint_on_notice,
         progress: control.progress.as_deref().map(super::control::progress_to_proto),

@@ -6,6 +6,7 @@ use std::{
 };
 
 use rowen_api::v1;
+use rowen_state::scheduler::jobs::IdleRules;
 use rowen_state::{
     Cluster,
     model::{FieldError, GuaranteedShape, LimitKind},
@@ -66,12 +67,18 @@ pub fn queue_spec_from_proto(spec: v1::QueueSpec) -> Result<QueueSpec, FieldErro
 }
 
 fn policy_from_proto(policy: v1::QueuePolicy) -> QueuePolicy {
+    let idle = IdleRules {
+        threshold_percent: policy.idle_threshold_percent,
+        gpus_percent: policy.idle_gpus_percent,
+        max_start_ms: policy.max_idle_start_ms,
+    };
     QueuePolicy {
         checkpoint_on_notice_gpus: policy.checkpoint_on_notice_gpus.into(),
         max_time_ms: policy.max_time_ms,
         default_time_ms: policy.default_time_ms,
         idle_warn_ms: policy.idle_warn_ms,
         idle_stop_ms: policy.idle_stop_ms,
+        idle: idle.into(),
         default_cpus_per_gpu: policy.default_cpus_per_gpu,
         default_memory_per_gpu_mib: policy.default_memory_per_gpu_mib,
         default_memory_per_node_mib: policy.default_memory_per_node_mib,
@@ -84,6 +91,9 @@ fn policy_from_proto(policy: v1::QueuePolicy) -> QueuePolicy {
 pub(crate) fn queue_policy_to_proto(policy: &QueuePolicy) -> v1::QueuePolicy {
     v1::QueuePolicy {
         checkpoint_on_notice_gpus: *policy.checkpoint_on_notice_gpus,
+        idle_threshold_percent: policy.idle.threshold_percent,
+        idle_gpus_percent: policy.idle.gpus_percent,
+        max_idle_start_ms: policy.idle.max_start_ms,
         max_time_ms: policy.max_time_ms,
         default_time_ms: policy.default_time_ms,
         idle_warn_ms: policy.idle_warn_ms,

@@ -109,7 +109,7 @@ mod tests {
                 false,
             ),
             (Why::TimeLimit { limit_s: 1 }, v1::StopKind::TimeLimit, false),
-            (Why::Idle { idle_s: 1 }, v1::StopKind::Cancellation, false),
+            (Why::Idle { idle_s: 1, part: None.into() }, v1::StopKind::Cancellation, false),
             (Why::NoSuchModel, v1::StopKind::Other, true),
             (over(5), v1::StopKind::Other, true),
             (over(4), v1::StopKind::Other, false),

@@ -43,6 +43,7 @@ pub(crate) fn teams_to_proto(
             queue: on_wire(roster.queue.clone()),
             guarantee_gpus: own_queue.map_or(0, |queue| queue.spec.quota.guarantee_gpus),
             usage: limits::usage(view, team, None),
+            token_limits: Some(super::limits_to_proto(roster.token_limits)),
             is_member: position.is_some(),
             is_default: position == Some(0),
             may_change_members: is_operator || teams.is_lead(own, name),

@@ -74,6 +74,9 @@ impl Catalog {
                 earlier.commerce().reported(&self.request.gateway) != reported
             });
         let mut all = parts.all;
+        if !self.request.knows_teams {
+            all.iter_mut().for_each(|part| self.hide_teams(part));
+        }
         all.resize_with(all.len().max(1), Default::default);
         let last = all.len() - 1;
         for (number, part) in all.iter_mut().enumerate() {
@@ -87,6 +90,15 @@ impl Catalog {
         }
         self.view = Some(view);
         (all, is_news)
+    }
+
+    /// For 0.6.0: its gateways would offer the models of teams to buyers, and the buyers' models to personal keys.
+    fn hide_teams(&self, part: &mut v1::CatalogUpdate) {
+        let of_teams = part.models.extract_if(.., |model| !model.teams.is_empty());
+        part.removed_models.extend(of_teams.map(|model| model.name));
+        part.instances
+            .retain(|row| self.models.get(&row.model).is_none_or(|model| model.teams.is_empty()));
+        part.keys.retain(|key| key.teams.is_empty());
     }
 
     /// Collects the changes since the last call. All gateways wait for this function, so it copies no instance.
@@ -168,6 +180,10 @@ fn add_all(parts: &mut Parts, view: &Cluster) {
     for buyer in view.commerce().buyers().values() {
         parts.add(tenant_row(view, buyer), |part| &mut part.tenants);
     }
+    let people = view.commerce().keys().values().filter(|key| key.team.is_some());
+    for tenant in BTreeSet::from_iter(people.map(|key| &key.tenant)) {
+        parts.add(person_row(view, tenant), |part| &mut part.tenants);
+    }
 }
 
 fn add_changes(parts: &mut Parts, earlier: &Cluster, view: &Cluster) {
@@ -178,6 +194,15 @@ fn add_changes(parts: &mut Parts, earlier: &Cluster, view: &Cluster) {
         BTreeSet::from_iter(moved.flat_map(|id| view.commerce().keys_of(*id)).map(|key| key.id));
     keys.extend(view.commerce().keys().changed_since(earlier.commerce().keys()));
     for id in keys {
+        let [old, new] = [earlier, view]
+            .map(|view| view.commerce().keys().get(id).filter(|key| key.team.is_some()));
+        match (old, new) {
+            (None, Some(key)) => parts.add(person_row(view, &key.tenant), |part| &mut part.tenants),
+            (Some(key), None) if view.commerce().key_of_person(&key.tenant).is_none() => {
+                parts.add(key.tenant.clone(), |part| &mut part.removed_tenants)
+            }
+            _ => {}
+        }
         let row = |view: &Cluster| key_row(view, view.commerce().keys().get(id)?);
         match (row(earlier), row(view)) {
             (old, new) if old == new => {}
@@ -205,7 +230,7 @@ fn key_row(view: &Cluster, key: &ApiKey) -> Option<v1::CatalogKey> {
         sha256: if is_live { key.sha256.to_vec() } else { key.id.0.to_be_bytes().into() },
         tenant: key.tenant.clone(),
         is_suspended: key.is_suspended || view.commerce().check_buyer(&key.tenant).is_err(),
-        expires_unix_ms: key.expires_ms,
+        expires_unix_ms: key.valid_until_ms(),
         models: key.models.clone(),
         sites: key.sites.clone(),
         limits: Some(convert::limits_to_proto(key.limits)),
@@ -214,21 +239,41 @@ fn key_row(view: &Cluster, key: &ApiKey) -> Option<v1::CatalogKey> {
         period_unix_ms: period.map_or(0, |period| period.start_ms(now_ms)),
         no_wait: *key.no_wait,
         inference_only: *key.inference_only,
+        teams: (key.team.iter().flat_map(|team| &team.line))
+            .map(|(name, limits)| v1::CatalogTeam {
+                name: name.clone(),
+                limits: Some(convert::limits_to_proto(*limits)),
+            })
+            .collect(),
     })
 }
 
 fn tenant_row(view: &Cluster, buyer: &Buyer) -> v1::CatalogTenant {
+    let owner = (*buyer.responses_epoch, buyer.spec.tenant.as_str());
     v1::CatalogTenant {
         name: buyer.spec.tenant.clone(),
         credit_left_micros: convert::money(buyer.left_micros()),
-        responses_key: keys::responses_key(view, buyer).unwrap_or_default(),
-        former_responses_keys: keys::former_responses_keys(view, buyer),
+        responses_key: keys::responses_key(view, owner).unwrap_or_default(),
+        former_responses_keys: keys::former_responses_keys(view, owner),
         limits: Some(convert::token_limits_to_proto(*buyer.token_limits)),
         // A cluster without a secret has no API keys, so it serves no request.
         cache_salt: keys::cache_salt(view, &buyer.spec.tenant).unwrap_or_default(),
         stores_no_responses: *buyer.stores_no_responses,
         committed_micros: buyer.committed_micros().try_into().unwrap_or(u64::MAX),
         is_suspended: !buyer.is_active(),
+    }
+}
+
+/// The owner of personal keys. Its models cost nothing, so its credit never runs out.
+fn person_row(view: &Cluster, tenant: &str) -> v1::CatalogTenant {
+    v1::CatalogTenant {
+        name: tenant.to_owned(),
+        credit_left_micros: i32::MAX.into(),
+        responses_key: keys::responses_key(view, (0, tenant)).unwrap_or_default(),
+        former_responses_keys: keys::former_responses_keys(view, (0, tenant)),
+        limits: Some(convert::token_limits_to_proto(Default::default())),
+        cache_salt: keys::cache_salt(view, tenant).unwrap_or_default(),
+        ..Default::default()
     }
 }
 

@@ -14,6 +14,7 @@ use rowen_state::{
     model::{KeyId, reasons::NoSale},
     scheduler::nodes::Allocation,
 };
+use rowen_state::{commerce::hosting::TeamModels, scheduler::teams::Teams};
 use tonic::Status;
 
 use super::{
@@ -108,9 +109,10 @@ impl Gateways {
         let is_new = known.is_none();
         self.last_session += u64::from(is_new);
         let number = known.map_or(self.last_session, |known| known.number);
-        let priced = demand
-            .iter()
-            .filter(|one| view.commerce().market().token_prices.contains_key(&one.model));
+        let priced = demand.iter().filter(|one| {
+            view.commerce().market().token_prices.contains_key(&one.model)
+                || TeamModels::is_offered(view, &one.model)
+        });
         priced.for_each(|one| self.traffic.record(one, now_ms));
         self.autoscaler.report(
             &gateway,
@@ -310,7 +312,10 @@ fn limit_of(view: &Cluster, id: &v1::BucketId) -> Option<u64> {
             let own = all.find(|one| one.tenant == id.tenant && one.model == id.model);
             return own.map(|one| one.tokens_per_minute);
         }
-        0 if id.model.is_empty() => view.commerce().buyer_named(&id.tenant)?.token_limits.rates,
+        0 if id.model.is_empty() => match id.tenant.strip_prefix('@') {
+            Some(team) => Teams::of(view).roster(Teams::of(view).named(team)?).token_limits,
+            None => view.commerce().buyer_named(&id.tenant)?.token_limits.rates,
+        },
         0 => *view
             .commerce()
             .buyer_named(&id.tenant)

@@ -9,6 +9,7 @@ use std::{
 use rowen_api::v1;
 use rowen_state::{
     Cluster,
+    commerce::{hosting::TeamModels, market::TokenPrice},
     model::{FillerId, reasons::Why},
     scheduler::fillers::{Filler, FillerState},
 };
@@ -24,7 +25,8 @@ pub(crate) struct Models {
     view: Option<Arc<Cluster>>,
     now_ms: u64,
     pub(super) instances: Instances,
-    /// The models that gateways serve: those that have a price and a filler. The pointer changes only if they do.
+    /// The models that gateways serve: those that have a filler, and a price or teams.
+    /// The pointer changes only if they do.
     pub(super) priced: Priced,
     /// When the next scheduled price takes effect.
     next_price_ms: Option<u64>,
@@ -70,7 +72,8 @@ impl Models {
             models.entry(name.clone()).or_default();
         }
         let model = |(name, mut fillers): (String, Vec<v1::CatalogFiller>)| {
-            let price = market.token_price(&name, now_ms);
+            let teams = teams_of(&view, &name);
+            let price = market.token_price(&name, now_ms).filter(|_| teams.is_empty());
             if let Some(tenant) = tenant {
                 fillers.retain(|filler| filler.tenant.is_empty() || filler.tenant == tenant);
                 price.filter(|_| !fillers.is_empty())?;
@@ -86,7 +89,7 @@ impl Models {
             let counts = || fillers.iter().filter_map(members).flat_map(|members| &members.sites);
             let ready: u32 = counts().map(|(_, count)| count).sum();
             let state = match () {
-                () if price.is_none() => "unpriced",
+                () if price.is_none() && teams.is_empty() => "unpriced",
                 () if ready > 0 => "ready",
                 () if fillers.iter().any(|one| one.next_ready_unix_ms.is_some()) => "starting",
                 () if fillers.iter().any(|one| one.can_scale_up) => "idle",
@@ -107,6 +110,7 @@ impl Models {
                 ready_instances: tenant.is_none().then_some(ready),
                 sites: sites.into_iter().filter(|site| !site.is_empty()).cloned().collect(),
                 name,
+                teams,
             })
         };
         models.into_iter().filter_map(model).collect()
@@ -123,13 +127,24 @@ impl Models {
     fn update_prices(&mut self, view: &Cluster) {
         let market = view.commerce().market();
         let model = |(name, fillers): (String, Vec<v1::CatalogFiller>)| {
+            let teams = teams_of(view, &name);
+            let (price, created_unix_ms) = match teams.is_empty() {
+                true => (
+                    market.token_price(&name, self.now_ms)?.clone(),
+                    market.token_prices.get(&name)?.first()?.from_ms,
+                ),
+                false => (TokenPrice { model: name.clone(), ..TokenPrice::default() }, 0),
+            };
             let model = v1::CatalogModel {
-                price: Some(convert::token_price_to_proto(
-                    market.token_price(&name, self.now_ms)?,
-                    "current",
-                )),
-                ration: market.rations.get(&name).copied().map(convert::limits_to_proto),
-                created_unix_ms: market.token_prices.get(&name)?.first()?.from_ms,
+                price: Some(convert::token_price_to_proto(&price, "current")),
+                ration: market
+                    .rations
+                    .get(&name)
+                    .copied()
+                    .filter(|_| teams.is_empty())
+                    .map(convert::limits_to_proto),
+                created_unix_ms,
+                teams,
                 reserved: (market.throughput.iter().filter(|one| one.model == name))
                     .map(|one| (one.tenant.clone(), one.tokens_per_minute))
                     .collect(),
@@ -180,6 +195,10 @@ impl Models {
         }
         models
     }
+}
+
+fn teams_of(view: &Cluster, model: &str) -> Vec<String> {
+    TeamModels::teams(view, model).into_iter().map(str::to_owned).collect()
 }
 
 fn aliases_of(view: &Cluster, model: &str) -> Vec<String> {

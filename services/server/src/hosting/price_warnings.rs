@@ -1,5 +1,6 @@
 //! Warns about token prices and reserved throughput that are valid, but probably not intended. It rejects nothing.
 
+use rowen_state::commerce::hosting::TeamModels;
 use rowen_state::{
     Cluster,
     commerce::market::{TokenPrice, TokenRates},
@@ -90,7 +91,7 @@ pub(crate) fn about_hidden(view: &Cluster, name: &str) -> Option<String> {
 /// What the buyers who use a name lose if it becomes an alias of `model`.
 pub(crate) fn about_alias(view: &Cluster, name: &str, model: Option<&str>) -> Vec<String> {
     let (market, now_ms) = (view.commerce().market(), view.now_ms());
-    let old = market.resolve(name, now_ms);
+    let old = TeamModels::resolve(view, name);
     let Some(model) = model.filter(|model| *model != old) else { return Vec::new() };
     let mut served = view.fillers().values().filter_map(|filler| filler.serve());
     let rates = |model| market.token_price(model, now_ms).map(|price| price.rates);

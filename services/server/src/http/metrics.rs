@@ -6,6 +6,7 @@
 mod accounts;
 mod goodput;
 mod latency;
+mod ledger;
 
 use std::{collections::BTreeMap, sync::atomic::AtomicU64};
 
@@ -76,6 +77,7 @@ pub(crate) fn text(view: &Cluster, replica: &ReplicaMetrics, own: &Own) -> Strin
     metrics.health(view);
     metrics.failures(view, own);
     metrics.goodput(view);
+    metrics.ledger(view);
     metrics.latencies(replica, &own.latencies);
     metrics.replica(view, replica, own);
     let mut out = String::new();

@@ -44,6 +44,10 @@ pub(crate) enum Right {
     ReadMarket,
     /// To ask for quotes, to buy, extend and end leases, and to manage API keys.
     Buy,
+    /// [`Right::ReadMarket`], or for a colleague's own keys and batches, [`Right::SubmitJobs`].
+    ReadMarketOrOwn,
+    /// The same for [`Right::Buy`].
+    BuyOrOwn,
     /// To read the catalog of hosted models and to report usage, as a gateway does.
     ServeModels,
     /// To submit and end the jobs and fillers that run pods, for any tenant.
@@ -76,6 +80,8 @@ impl Right {
             Right::SubmitJobsOrSchedulePods => {
                 rights.contains(&Right::SubmitJobs) || rights.contains(&Right::SchedulePods)
             }
+            Right::ReadMarketOrOwn => rights.contains(&Right::ReadMarket) || is_colleague(rights),
+            Right::BuyOrOwn => rights.contains(&Right::Buy) || is_colleague(rights),
             Right::Renew => [Right::Report, Right::Vouch, Right::ServeModels]
                 .iter()
                 .any(|right| rights.contains(right)),
@@ -102,14 +108,19 @@ impl Right {
             Right::ReadCluster => "read-cluster",
             Right::Operate | Right::OperateOrSchedulePods => "operate",
             Right::ReadAudit => "read-audit",
-            Right::ReadMarket => "read-market",
-            Right::Buy => "buy",
+            Right::ReadMarket | Right::ReadMarketOrOwn => "read-market",
+            Right::Buy | Right::BuyOrOwn => "buy",
             Right::ServeModels => "serve-models",
             Right::SchedulePods => "schedule-pods",
             Right::ManageMembers => "manage-members",
             Right::RecordPayments => "record-payments",
         }
     }
+}
+
+/// Only a submitter without a tenant has both of these rights.
+fn is_colleague(rights: &[Right]) -> bool {
+    rights.contains(&Right::SubmitJobs) && rights.contains(&Right::ReadCluster)
 }
 
 /// The part of the cluster that a principal's rights reach.

@@ -3,7 +3,7 @@
 //! A worker without a recent measurement counts as busy, so a missing report never cancels a job. A worker that has
 //! not been launched counts as idle while its node is connected.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{cmp::Reverse, collections::BTreeMap, sync::Arc, time::Duration};
 
 use rowen_state::{
     Cluster,
@@ -27,6 +27,8 @@ pub(crate) struct Idle<'v> {
     pub(crate) idle_gpus: u32,
     /// The shortest idle time among the idle GPUs.
     pub(crate) idle_ms: u64,
+    /// What the queue's limits count, if enough of the GPUs are idle.
+    pub(crate) report: Option<IdleReport>,
 }
 
 /// Enforces the idle limits while this replica is the leader. It never returns.
@@ -41,12 +43,7 @@ pub(crate) async fn enforce(leader: Arc<Leader>) {
             .any(|queue| queue.spec.policy.idle_warn_ms + queue.spec.policy.idle_stop_ms > 0);
         let Some(leading) = leader.leading().filter(|_| has_limits) else { continue };
         let reports = leader.questions.scan(&principal, &view, move |view: &Cluster| {
-            let idle = find(view, &leading, 1).into_iter().filter(|one| one.idle_gpus == one.gpus);
-            let reports = idle.map(|Idle { job, idle_ms, .. }| IdleReport {
-                job: job.id,
-                attempt: job.attempt,
-                idle_ms,
-            });
+            let reports = find(view, &leading, 1).into_iter().filter_map(|idle| idle.report);
             reports.filter(|report| view.is_idle_news(report)).collect::<Vec<_>>()
         });
         for report in reports.await.unwrap_or_default() {
@@ -69,7 +66,7 @@ pub(crate) fn find<'v>(view: &'v Cluster, leading: &Leading, min_idle_ms: u64) -
         .filter_map(|id| view.job_of_gang(view.allocations().get(id)?));
     let jobs: BTreeMap<_, _> = gangs.map(|(job, _)| (job.id, job)).collect();
     let measure = |job: &'v Job| {
-        let mut idle = Idle { job, gpus: 0, idle_gpus: 0, idle_ms: u64::MAX };
+        let (mut all_gpus, mut idle_times_ms) = (0, Vec::new());
         let gangs = view
             .tasks_of(job.id)
             .chain([job])
@@ -85,13 +82,20 @@ pub(crate) fn find<'v>(view: &'v Cluster, leading: &Leading, min_idle_ms: u64) -
                 }
                 _ => leading.sessions.gpu_activity(worker).unwrap_or_default().0.idle_ms,
             };
-            idle.gpus += gpus;
-            for idle_ms in times_ms.into_iter().take(gpus as usize).filter(|ms| *ms >= min_idle_ms)
-            {
-                (idle.idle_gpus, idle.idle_ms) = (idle.idle_gpus + 1, idle.idle_ms.min(idle_ms));
-            }
+            all_gpus += gpus;
+            idle_times_ms
+                .extend(times_ms.into_iter().take(gpus as usize).filter(|ms| *ms >= min_idle_ms));
         }
-        (idle.idle_gpus > 0).then_some(idle)
+        idle_times_ms.sort_unstable_by_key(|ms| Reverse(*ms));
+        let least = view.policies(&job.spec.queue).idle_rules().least_gpus(all_gpus).max(1);
+        let report = idle_times_ms.get(least as usize - 1).map(|&idle_ms| {
+            // GPUs that became idle together have their first idle samples a little apart.
+            let gpus = idle_times_ms.partition_point(|ms| *ms >= idle_ms / 2) as u32;
+            let part = (gpus < all_gpus).then_some((gpus, all_gpus)).into();
+            IdleReport { job: job.id, attempt: job.attempt, idle_ms, part }
+        });
+        let (idle_gpus, idle_ms) = (idle_times_ms.len() as u32, *idle_times_ms.last()?);
+        Some(Idle { job, gpus: all_gpus, idle_gpus, idle_ms, report })
     };
     jobs.into_values().filter_map(measure).collect()
 }

@@ -9,11 +9,7 @@ use aws_lc_rs::{
     signature::{Ed25519KeyPair, KeyPair},
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use rowen_state::{
-    Cluster,
-    commerce::market::{Buyer, Lease},
-    scheduler::nodes::Allocation,
-};
+use rowen_state::{Cluster, commerce::market::Lease, scheduler::nodes::Allocation};
 
 const KIND: &str = "ssh-ed25519";
 /// Stored Responses stay readable for this many replacements of the secret.
@@ -33,19 +29,22 @@ pub(crate) fn cache_salt(view: &Cluster, tenant: &str) -> Option<String> {
     derive(view, &format!("cache salt {tenant}")).map(hex::encode)
 }
 
+/// A tenant, after the number of times that it has deleted its stored Responses.
+type ResponsesOwner<'a> = (u32, &'a str);
+
 /// The key with which gateways encrypt a tenant's stored Responses. Unlike the cache salt, it never reaches an engine.
-pub(crate) fn responses_key(view: &Cluster, buyer: &Buyer) -> Option<Vec<u8>> {
-    responses_key_from(view, view.commerce().market().secret_number(), buyer)
+pub(crate) fn responses_key(view: &Cluster, owner: ResponsesOwner<'_>) -> Option<Vec<u8>> {
+    responses_key_from(view, view.commerce().market().secret_number(), owner)
 }
 
 /// The keys that gateways use only to read Responses, newest first.
-pub(crate) fn former_responses_keys(view: &Cluster, buyer: &Buyer) -> Vec<Vec<u8>> {
+pub(crate) fn former_responses_keys(view: &Cluster, owner: ResponsesOwner<'_>) -> Vec<Vec<u8>> {
     let numbers = (0..view.commerce().market().secret_number()).rev().take(FORMER_RESPONSES_KEYS);
-    numbers.filter_map(|number| responses_key_from(view, number, buyer)).collect()
+    numbers.filter_map(|number| responses_key_from(view, number, owner)).collect()
 }
 
-fn responses_key_from(view: &Cluster, secret: u32, buyer: &Buyer) -> Option<Vec<u8>> {
-    let purpose = format!("stored responses {} {}", *buyer.responses_epoch, buyer.spec.tenant);
+fn responses_key_from(view: &Cluster, secret: u32, owner: ResponsesOwner<'_>) -> Option<Vec<u8>> {
+    let purpose = format!("stored responses {} {}", owner.0, owner.1);
     derive_from(view, secret, &purpose).map(|tag| tag.as_ref().to_vec())
 }
 

@@ -42,7 +42,7 @@ mod choice;
 pub(super) mod copy;
 mod filter;
 pub(super) mod gpus;
-mod history;
+pub(crate) mod history;
 pub(crate) mod idle;
 mod logs;
 pub(super) mod lookup;
@@ -328,13 +328,11 @@ impl v1::job_service_server::JobService for JobApi {
         let _permit = self.0.limits.take(Limited::Questions, &principal)?;
         let view = self.0.read_for(&request).await?;
         let (sender, receiver) = mpsc::channel(16);
-        let mut asked = request.into_inner();
+        let asked = request.into_inner();
         let seen = Seen { view: &view, principal: &principal };
         let before = lookup::cursor(self.0.log.replica.archive(), &seen, asked.before_id)?;
         let next = before.0.wrapping_sub(1).min(view.meta().last_job);
-        let choice = Choice::new(asked.choice.take());
-        let history =
-            history::History { server: self.0.clone(), principal, asked, choice, next, _permit };
+        let history = history::History::new(&self.0, &seen, asked, next, _permit)?;
         task::spawn(history.tell(sender));
         Ok(view.answer(answers(receiver)))
     }

@@ -7,10 +7,10 @@ use rowen_state::{
     Cluster,
     commerce::{
         batches::BatchCommand,
-        hosting::{ApiKey, Hosting, KeyState},
+        hosting::{ApiKey, Hosting, KeyState, TeamModels},
         market::{Throughput, TokenPrice},
     },
-    model::{KeyId, Reply},
+    model::{FieldError, KeyId, Reply},
 };
 use tonic::{Request, Response, Status};
 
@@ -22,7 +22,7 @@ use crate::{
     consensus::log::Done,
     convert,
     hosting::{batches, price_warnings},
-    identity::principal::{Principal, principal},
+    identity::principal::{Principal, Right, principal},
     leader::market_secret,
     mutex::lock,
     questions::pool::Cost,
@@ -77,6 +77,30 @@ fn may_have_been_applied(status: &Status) -> bool {
     matches!(status.code(), tonic::Code::Unavailable | tonic::Code::DeadlineExceeded)
 }
 
+/// Whether the caller has no tenant, and may use hosted models only with personal keys.
+fn is_colleague(principal: &Principal) -> bool {
+    principal.member().is_some() && !principal.rights.contains(&Right::ReadMarket)
+}
+
+/// The tenant name of a colleague's personal keys. Without any, it is a name that nothing has.
+fn own_keys(view: &Cluster, principal: &Principal) -> String {
+    let key = principal.member().and_then(|user| view.commerce().personal_keys(&user).next());
+    key.map_or("_nobody", |key| &key.tenant).to_owned()
+}
+
+/// The tenant to whose keys, batches and files a request is confined. A colleague reaches only personal ones.
+fn reach(view: &Cluster, principal: &Principal, named: &str) -> Result<Option<String>, Status> {
+    match is_colleague(principal) {
+        false => tenant_of(principal, named),
+        true if named.is_empty() => Ok(Some(own_keys(view, principal))),
+        true => Err(rowen_api::field_error(
+            tonic::Code::PermissionDenied,
+            "tenant",
+            "you can use only your personal keys",
+        )),
+    }
+}
+
 /// The key that a selector names. Another tenant's key is reported as not found.
 fn select<'v>(
     view: &'v Cluster,
@@ -84,7 +108,7 @@ fn select<'v>(
     selector: Option<v1::KeySelector>,
 ) -> Result<&'v ApiKey, Status> {
     let v1::KeySelector { id, tenant, name } = sent("key", selector)?;
-    let tenant = tenant_of(principal, &tenant)?;
+    let tenant = reach(view, principal, &tenant)?;
     if id > 0 {
         let is_visible = |key: &&ApiKey| tenant.as_ref().is_none_or(|own| *own == key.tenant);
         return view
@@ -101,13 +125,37 @@ fn select<'v>(
         .commerce()
         .buyers()
         .values()
-        .filter_map(|one| view.commerce().key_named(&one.spec.tenant, &name));
+        .filter_map(|one| view.commerce().key_named(&one.spec.tenant, &name))
+        .chain(view.commerce().key_named(&own_keys(view, principal), &name));
     match named.take(2).collect::<Vec<_>>()[..] {
         [] => Err(no_key(&name)),
         [key] => Ok(key),
         _ => Err(Status::invalid_argument(format!(
             "key: several tenants have a key named {name}; use the key's ID, or specify the tenant"
         ))),
+    }
+}
+
+/// The buyer of a new key, or `None` for a personal key. Where no model is open to teams, an operator who names neither
+/// a tenant nor a team has more likely forgotten the tenant.
+fn key_tenant(
+    view: &Cluster,
+    principal: &Principal,
+    tenant: &str,
+    team: &str,
+) -> Result<Option<String>, Status> {
+    let may_buy = !is_colleague(principal);
+    let tenant = if may_buy {
+        tenant_of(principal, tenant)?
+    } else {
+        reach(view, principal, tenant).map(|_| None)?
+    };
+    match (tenant, team) {
+        (None, "") if may_buy && !TeamModels::exist(view) => one_tenant(principal, "").map(Some),
+        (Some(_), team) if !team.is_empty() => {
+            Err(invalid(FieldError::new("team", "a buyer's key has no team", "omit the team")))
+        }
+        (tenant, _) => Ok(tenant),
     }
 }
 
@@ -142,10 +190,12 @@ impl v1::model_service_server::ModelService for ModelApi {
         let (principal, view) = (principal(&request)?, self.0.read_for(&request).await?);
         // Gateways wait for the same lock, so this does not run at the low priority of other questions.
         let (models, state) = (self.0.models.clone(), Arc::<Cluster>::clone(&view));
+        let sees_market = !is_colleague(&principal);
         let list = move || lock(&models).for_user(state, principal.tenant());
-        let models = rowen_raft::task::blocking(list)
+        let mut models = rowen_raft::task::blocking(list)
             .await
             .map_err(|error| Status::internal(error.to_string()))?;
+        models.retain(|model| sees_market || !model.teams.is_empty());
         Ok(view.answer(v1::ListModelsResponse { models }))
     }
 
@@ -231,15 +281,18 @@ impl v1::model_service_server::ModelService for ModelApi {
 
     async fn create_key(&self, request: Request<v1::CreateKeyRequest>) -> Answer<v1::CreatedKey> {
         let principal = principal(&request)?;
-        let v1::CreateKeyRequest { request, tenant, name, settings } = request.into_inner();
-        let tenant = one_tenant(&principal, &tenant)?;
+        let v1::CreateKeyRequest { request, tenant, name, settings, team } = request.into_inner();
+        let tenant = key_tenant(&*self.0.log.read().await?, &principal, &tenant, &team)?;
         let settings = convert::key_change_from_proto(settings).map_err(invalid)?;
         market_secret::ensure_secret(&self.0.log).await?;
         let leading = self.0.leader.require_leading()?;
         let generated = lock(&leading.key_secrets).generate(boot_ms());
         let new = generated.map_err(|_| Status::internal("cannot generate random bytes"))?;
-        let command =
-            Hosting::CreateKey { tenant, name, sha256: new.sha256, hint: new.hint(), settings };
+        let (sha256, hint, team) = (new.sha256, new.hint(), convert::given(team));
+        let command = match tenant {
+            Some(tenant) => Hosting::CreateKey { tenant, name, sha256, hint, settings },
+            None => Hosting::CreatePersonalKey { team, name, sha256, hint, settings },
+        };
         let created = self.change_key(&principal, request, command).await;
         // Rejected requests must not displace the secrets that other callers' retries need.
         if created.as_ref().is_err_and(|status| !may_have_been_applied(status)) {
@@ -257,8 +310,16 @@ impl v1::model_service_server::ModelService for ModelApi {
                 id = key.id.0
             )));
         };
+        let team = key.team.as_ref().map(|team| team.name());
+        let warning = team.filter(|team| !TeamModels::serve(&self.0.log.view(), team, None)).map(|team| {
+            format!("no model is open to team {team} yet; an operator opens one with `serve.teams` in its filler")
+        });
         let key = Some(convert::key_to_proto(&key, now_ms));
-        Ok(Response::new(v1::CreatedKey { key, secret: secret.text }))
+        Ok(Response::new(v1::CreatedKey {
+            key,
+            secret: secret.text,
+            warnings: Vec::from_iter(warning),
+        }))
     }
 
     async fn list_keys(
@@ -267,13 +328,15 @@ impl v1::model_service_server::ModelService for ModelApi {
     ) -> Answer<v1::ListKeysResponse> {
         let (principal, view) = (principal(&request)?, self.0.read_for(&request).await?);
         let v1::ListKeysRequest { tenant, all } = request.into_inner();
-        let tenant = tenant_of(&principal, &tenant)?;
-        let only = tenant.map(|tenant| buyer(&view, &tenant).map(|buyer| buyer.id)).transpose()?;
+        let only = reach(&view, &principal, &tenant)?;
+        if let Some(tenant) = only.as_ref().filter(|_| !is_colleague(&principal)) {
+            buyer(&view, tenant)?;
+        }
         let state = Arc::clone(&view);
         let list = move || {
             let now_ms = state.now_ms();
-            let mut keys: Vec<&ApiKey> = match only {
-                Some(buyer) => state.commerce().keys_of(buyer).collect(),
+            let mut keys: Vec<&ApiKey> = match &only {
+                Some(tenant) => state.commerce().keys_of_tenant(tenant).collect(),
                 None => state.commerce().keys().values().collect(),
             };
             keys.retain(|key| {
@@ -329,7 +392,7 @@ impl v1::model_service_server::ModelService for ModelApi {
     ) -> Answer<v1::ListBatchesResponse> {
         let (principal, view) = (principal(&request)?, self.0.read_for(&request).await?);
         let (mut request, state) = (request.into_inner(), Arc::clone(&view));
-        request.tenant = tenant_of(&principal, &request.tenant)?.unwrap_or_default();
+        request.tenant = reach(&view, &principal, &request.tenant)?.unwrap_or_default();
         let server = self.0.clone();
         let list = move || super::batches::list(&server, &state, &request);
         Ok(view.answer(limited(&self.0, &principal, Cost::Short, list).await??))
@@ -337,8 +400,9 @@ impl v1::model_service_server::ModelService for ModelApi {
 
     async fn cancel_batch(&self, request: Request<v1::CancelBatchRequest>) -> Answer<v1::Batch> {
         let (principal, request) = (principal(&request)?, request.into_inner());
-        let tenant = principal.tenant().unwrap_or_default();
-        let id = batches::find(&*self.0.log.read().await?, tenant, &request.id)?.id;
+        let view = self.0.log.read().await?;
+        let tenant = &reach(&view, &principal, "")?.unwrap_or_default();
+        let id = batches::find(&view, tenant, &request.id)?.id;
         let command = Hosting::Batch(BatchCommand::Cancel(id));
         self.0
             .log
@@ -355,7 +419,7 @@ impl v1::model_service_server::ModelService for ModelApi {
     ) -> Answer<v1::ListStoredFilesResponse> {
         let (principal, view) = (principal(&request)?, self.0.read_for(&request).await?);
         let (mut request, state) = (request.into_inner(), Arc::clone(&view));
-        request.tenant = tenant_of(&principal, &request.tenant)?.unwrap_or_default();
+        request.tenant = reach(&view, &principal, &request.tenant)?.unwrap_or_default();
         let list = move || batches::files::list(&state, &request);
         Ok(view.answer(limited(&self.0, &principal, Cost::Short, list).await??))
     }
@@ -365,8 +429,9 @@ impl v1::model_service_server::ModelService for ModelApi {
         request: Request<v1::DeleteStoredFileRequest>,
     ) -> Answer<v1::StoredFile> {
         let (principal, request) = (principal(&request)?, request.into_inner());
-        let tenant = principal.tenant().unwrap_or_default();
-        let (id, file) = batches::files::find(&*self.0.log.read().await?, tenant, &request.id)?;
+        let view = self.0.log.read().await?;
+        let tenant = &reach(&view, &principal, "")?.unwrap_or_default();
+        let (id, file) = batches::files::find(&view, tenant, &request.id)?;
         self.propose(&principal, request.request, Hosting::Batch(BatchCommand::DeleteFile(id)))
             .await?;
         Ok(Response::new(file))

@@ -137,6 +137,17 @@ impl v1::queue_service_server::QueueService for QueueApi {
         Ok(view.answer(report))
     }
 
+    async fn get_ledger(
+        &self,
+        request: Request<v1::GetLedgerRequest>,
+    ) -> Result<Response<v1::LedgerReport>, Status> {
+        let (principal, view) = (principal(&request)?, self.0.read_for(&request).await?);
+        let (state, own) = (Arc::clone(&view), principal.tenant().map(str::to_owned));
+        let report = move || crate::ledger::report(&state, request.get_ref(), own.as_deref());
+        Ok(view
+            .answer(self.0.questions.ask(&principal, Cost::Long, report).await?.map_err(invalid)?))
+    }
+
     async fn remove_queue(
         &self,
         request: Request<v1::RemoveQueueRequest>,

@@ -25,6 +25,8 @@ use crate::{
     server::Server,
 };
 
+const CONFIRMATION_MS: u64 = 86_400_000;
+
 pub(super) struct TeamsApi(pub(super) Arc<Server>);
 
 impl v1::teams_service_server::TeamsService for TeamsApi {
@@ -47,6 +49,7 @@ impl v1::teams_service_server::TeamsService for TeamsApi {
             members: names(request.members),
             leads: names(request.leads),
             guarantee_gpus: request.guarantee_gpus,
+            token_limits: request.token_limits.map(convert::limits_from_proto),
         };
         settings.validate().map_err(invalid)?;
         check_name(&view, &settings.account.name, request.replaces_tenant)?;
@@ -169,7 +172,8 @@ impl TeamsApi {
     }
 }
 
-/// Stores the groups of a user without a tenant, if they have changed. Of too many, those that teams list come first.
+/// Stores the groups of a user without a tenant, if they have changed or were last confirmed a day ago. Of too many,
+/// those that teams list come first.
 pub(super) async fn record_groups(
     server: &Arc<Server>,
     by: &Principal,
@@ -182,7 +186,11 @@ pub(super) async fn record_groups(
         (!Teams::of(&view).lists(&Member::Group(name).text()), name.clone())
     });
     let groups = BTreeSet::from_iter(groups.into_iter().take(MAX_GROUPS));
-    let known = Teams::of(&view).person(user).and_then(|person| person.groups.get(&source));
+    let is_recent = |at_ms: &u64| view.now_ms() < at_ms + CONFIRMATION_MS;
+    let person = Teams::of(&view)
+        .person(user)
+        .filter(|person| person.confirmed_ms.get(&source).is_some_and(is_recent));
+    let known = person.and_then(|person| person.groups.get(&source));
     if view.has(Feature::Teams) && known != Some(&groups) {
         let command = TeamCommand::Groups { user: user.to_owned(), source, groups };
         TeamsApi(server.clone()).change(by, None, command).await?;

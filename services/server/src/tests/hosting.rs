@@ -130,6 +130,7 @@ async fn a_follower_streams_only_the_changes_until_it_loses_the_leader() {
     let watch = v1::WatchCatalogRequest {
         gateway: "g".into(),
         separate_instances: true,
+        knows_teams: true,
         site: String::new(),
     };
     let mut updates = follower.watch_catalog(watch.clone()).await.unwrap().into_inner();

@@ -132,7 +132,10 @@ impl Batch {
     /// The error code that explains why no line may start, if the batch is in progress and has to wait.
     pub fn wait_reason(&self, view: &Cluster) -> Option<&'static str> {
         let key = view.commerce.keys().get(self.key).filter(|_| self.status() == "in_progress")?;
-        let (buyer, needs) = (view.commerce.buyers().get(key.buyer)?, *self.needs_micros);
+        let (Some(buyer), needs) = (view.commerce.buyers().get(key.buyer), *self.needs_micros)
+        else {
+            return key.is_suspended.then_some("key_suspended");
+        };
         let credit = buyer.left_micros() - buyer.committed_micros();
         let budget = key
             .budget

@@ -7,11 +7,11 @@ use crate::{
         batches::{
             Batch, BatchCommand, BatchCommit, BatchFile, BatchStop, NewBatch, file::KEPT_MS,
         },
-        hosting::{KeyState, TokenUse},
+        hosting::{KeyState, TeamModels, TokenUse},
         market::TokenRates,
     },
     model::{
-        Earlier, FieldError,
+        Earlier, FieldError, KeyId,
         reasons::{Absent, Problem, Refusal},
         rules::{self, clip},
     },
@@ -23,6 +23,8 @@ const FILES: [usize; 2] = [10_000, 65_536];
 const CROWDED_FILES: usize = 256;
 const ACTIVE: [usize; 2] = [100, 4_096];
 const ENDED: [usize; 2] = [1_000, 16_384];
+/// The [`Batch::price`] of a personal key's batch.
+const NO_PRICE: u32 = u32::MAX;
 const TENANT_GIB: u64 = 100;
 /// How long a stopped batch waits for a gateway to list its unfinished lines in the error file.
 const STOP_MS: u64 = 600_000;
@@ -30,7 +32,11 @@ const STOP_MS: u64 = 600_000;
 impl Commerce {
     /// The prices of a batch's tokens, which were fixed when it was created.
     pub fn batch_rates(&self, batch: &Batch) -> TokenRates {
-        self.market.token_prices[&batch.input.model][batch.price as usize].rates_of(true)
+        let prices = self.market.token_prices.get(&batch.input.model);
+        prices
+            .and_then(|all| all.get(batch.price as usize))
+            .map(|price| price.rates_of(true))
+            .unwrap_or_default()
     }
 
     /// The batches whose lines may start.
@@ -125,19 +131,29 @@ impl Commerce {
         });
         if !has_key {
             Some(BatchStop::KeyInvalid)
-        } else if view.commerce.market.token_price(model, now_ms).is_none() {
+        } else if !Self::is_offered_to(view, batch.key, model) {
             Some(BatchStop::ModelWithdrawn)
         } else {
             (batch.expires_ms() <= now_ms).then_some(BatchStop::Expired)
         }
     }
 
+    /// Whether the model has a price, or for a personal key, whether it is open to the key's team.
+    fn is_offered_to(view: &Cluster, key: KeyId, model: &str) -> bool {
+        match view.commerce.keys().get(key).and_then(|key| key.team.as_deref()) {
+            Some(team) => TeamModels::serve(view, team.name(), Some(model)),
+            None => view.commerce.market.token_price(model, view.meta.now_ms).is_some(),
+        }
+    }
+
     fn add_batch_file(cluster: &mut Cluster, file: &BatchFile) -> Result<(), Refusal> {
         file.validate()?;
-        cluster
-            .commerce
-            .buyer_named(&file.tenant)
-            .ok_or_else(|| Absent::Buyer(clip(file.tenant.clone())))?;
+        let commerce = &cluster.commerce;
+        if commerce.buyer_named(&file.tenant).is_none()
+            && commerce.key_of_person(&file.tenant).is_none()
+        {
+            return Err(Absent::Buyer(clip(file.tenant.clone())).into());
+        }
         if !cluster.commerce.batches().files.contains(file.id) {
             Self::check_storage(cluster, &file.tenant, file.bytes)?;
             let file = BatchFile { created_ms: cluster.meta.now_ms, ..file.clone() };
@@ -184,10 +200,15 @@ impl Commerce {
         else {
             return Ok(());
         };
-        let model = cluster.commerce.market.resolve(&input.model, now_ms).to_owned();
+        let model = TeamModels::resolve(cluster, &input.model).to_owned();
         let alias = (model != input.model).then(|| std::mem::replace(&mut input.model, model));
-        let price = cluster.commerce.market.billed_price(&input.model, now_ms);
-        let (price, _) = price.ok_or_else(|| Absent::PricedModel(input.model.clone()))?;
+        let price = match cluster.commerce.key_of_person(&tenant) {
+            Some(_) => Self::is_offered_to(cluster, new.key, &input.model).then_some(NO_PRICE),
+            None => {
+                cluster.commerce.market.billed_price(&input.model, now_ms).map(|(at, _)| at as u32)
+            }
+        };
+        let price = price.ok_or_else(|| Absent::PricedModel(input.model.clone()))?;
         let own = all.active.values().filter(|batch| batch.tenant == tenant).count();
         check_room("active batches", [own, all.active.len()], ACTIVE)?;
         Self::check_storage(cluster, &tenant, 0)?;
@@ -208,7 +229,7 @@ impl Commerce {
             done: vec![0; input.lines.div_ceil(8) as usize],
             input,
             metadata: new.metadata.clone(),
-            price: price as u32,
+            price,
             created_ms: now_ms,
             results,
             alias: alias.into(),

@@ -282,6 +282,8 @@ impl Autoscaler {
             let known = filler.measured_value_micros();
             known.is_none_or(|known| known.abs_diff(*value) > known / CHANGE_DIVISOR)
         };
+        // The model of a team earns nothing, so it keeps its declared value.
+        let measured = measured.filter(|_| member.serve.teams.is_empty());
         let value_micros = measured.map(|meter| meter.value_micros(member)).filter(differs);
         let is_news = wanted != logged
             || *sites != *filler.sites

@@ -7,12 +7,12 @@ use crate::{
     Cluster,
     commerce::{
         Commerce,
-        hosting::{Hosting, Scaling},
+        hosting::{Hosting, Scaling, TeamModels},
         market::{Market, RateLimits, TokenPrice},
     },
     model::{
         Answer, FieldError, FillerId, Outcome, Principal, Replan, Reply,
-        reasons::{Absent, Counted, Problem, Refusal},
+        reasons::{Absent, Counted, Problem, Refusal, TeamProblem},
         rules::{self, clip},
     },
     scheduler::{
@@ -36,6 +36,16 @@ impl Commerce {
             Hosting::CreateKey { tenant, name, sha256, hint, settings } => {
                 Self::create_key(cluster, (tenant, name), (*sha256, hint), settings, by)
                     .map(Reply::Key)
+            }
+            Hosting::CreatePersonalKey { team, name, sha256, hint, settings } => {
+                Self::create_personal_key(
+                    cluster,
+                    (team.as_deref(), name),
+                    (*sha256, hint),
+                    settings,
+                    by,
+                )
+                .map(Reply::Key)
             }
             Hosting::SetKey { key, change } => {
                 Self::set_key(cluster, *key, change, by).map(Reply::Key)
@@ -108,6 +118,10 @@ impl Commerce {
 
     fn set_token_price(cluster: &mut Cluster, price: &TokenPrice) -> Answer {
         price.validate()?;
+        if !price.is_withdrawn && !TeamModels::teams(cluster, &price.model).is_empty() {
+            let problem = TeamProblem::ModelOfTeams { model: price.model.clone() };
+            return Err(FieldError::invalid("model", Problem::Team(problem)).into());
+        }
         let now_ms = cluster.meta.now_ms;
         rules::time("from", price.from_ms.saturating_sub(now_ms), 0, 3_653 * DAY_MS)?;
         let prices = &cluster.commerce.market.token_prices;
@@ -174,7 +188,7 @@ impl Commerce {
             if aliases.values().any(|other| other == name) {
                 return Err(Refusal::AliasChain(name.to_owned()));
             }
-            if cluster.commerce.market.token_price(model, cluster.meta.now_ms).is_none() {
+            if !TeamModels::is_offered(cluster, model) {
                 return Err(Absent::PricedModel(model.to_owned()).into());
             }
             // The buyer would pay for throughput that its requests no longer reach.

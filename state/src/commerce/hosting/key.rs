@@ -1,6 +1,7 @@
 //! API keys: their restrictions, and the amounts that they have spent. Only the hash of a secret is stored.
 
 pub(crate) mod commands;
+pub(crate) mod personal;
 
 use rowen_derive::Deserialize;
 use serde::Serialize;
@@ -24,9 +25,9 @@ const DAYS: u64 = 31;
 pub struct ApiKey {
     /// The ID of the key.
     pub id: KeyId,
-    /// The buyer that pays for the key's requests.
+    /// The buyer that pays for the key's requests. It is 0 for a personal key.
     pub buyer: BuyerId,
-    /// The tenant of that buyer.
+    /// The tenant of that buyer, or the name under which gateways know the owner of a personal key.
     pub tenant: String,
     /// The name, which is unique among the tenant's keys that are not revoked.
     pub name: String,
@@ -68,6 +69,28 @@ pub struct ApiKey {
     pub(crate) imposed: Since<7, Option<Box<KeyChange>>>,
     /// Whether the key was revoked with its member, so that its batches continue.
     pub finishes_batches: Since<7, bool>,
+    /// Set for a personal key, whose owner is `member`.
+    pub team: Since<8, Option<Box<KeyTeam>>>,
+}
+
+/// The team that a personal key is charged to.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeyTeam {
+    /// The team and those above it, each with its limits.
+    pub line: Vec<(String, RateLimits)>,
+    /// When the key ends, unless the membership is confirmed before.
+    pub ends_ms: Option<u64>,
+}
+
+impl KeyTeam {
+    /// The name of the team.
+    pub fn name(&self) -> &str {
+        self.line.first().map_or("", |(name, _)| name)
+    }
+
+    pub(crate) fn has_lapsed(&self, now_ms: u64) -> bool {
+        self.ends_ms.is_some_and(|at_ms| at_ms <= now_ms)
+    }
 }
 
 /// The use of a key on one day.
@@ -142,11 +165,16 @@ impl ApiKey {
             KeyState::Revoked
         } else if self.is_suspended {
             KeyState::Suspended
-        } else if self.expires_ms.is_some_and(|at_ms| at_ms <= now_ms) {
+        } else if self.valid_until_ms().is_some_and(|at_ms| at_ms <= now_ms) {
             KeyState::Expired
         } else {
             KeyState::Active
         }
+    }
+
+    /// When the key expires, or ends because its owner's membership is no longer confirmed.
+    pub fn valid_until_ms(&self) -> Option<u64> {
+        self.expires_ms.into_iter().chain(self.team.as_ref().and_then(|team| team.ends_ms)).min()
     }
 
     /// The amount spent in the period that contains `now_ms`, rounded down.

@@ -12,12 +12,13 @@ use std::{
 use rowen_derive::Deserialize;
 use serde::Serialize;
 
+use crate::model::rate_limits::MAX_PER_MINUTE;
 use crate::{
     Cluster,
     commerce::{
         Commerce,
         hosting::KeyState,
-        market::{AccountEvent, Billed, Fact, Market, micros, tokens::MAX_PER_MINUTE},
+        market::{AccountEvent, Billed, Fact, Market, micros},
     },
     model::{
         BuyerId, Earlier, Feature, FieldError, Unit,

@@ -8,13 +8,12 @@ use serde::Serialize;
 
 use crate::{
     commerce::market::Market,
-    model::{FieldError, KeyId, Since, Unit, rules},
+    model::{FieldError, KeyId, RateLimits, Since, Unit, rules},
 };
 
 pub(crate) const PICOS_PER_MICRO: u128 = 1_000_000;
 /// The highest price: $10,000 per million tokens.
 const MAX_RATE_MICROS: u64 = 10_000_000_000;
-pub(super) const MAX_PER_MINUTE: u64 = 1_000_000_000_000;
 const WHOLE_BASIS_POINTS: u32 = 10_000;
 
 /// The price of a hosted model from a certain time.
@@ -109,15 +108,6 @@ pub struct TokenCharge {
     pub million_micros: u64,
     /// The number of tokens.
     pub count: u64,
-}
-
-/// Per-minute limits that all gateways enforce together. `None` means that there is no limit.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RateLimits {
-    /// The number of requests per minute.
-    pub requests_per_minute: Option<u64>,
-    /// The number of input and output tokens per minute.
-    pub tokens_per_minute: Option<u64>,
 }
 
 /// The operator's limits for all API keys of a buyer together.
@@ -260,21 +250,7 @@ impl TokenSum {
     }
 }
 
-impl RateLimits {
-    pub(crate) fn validate(&self) -> Result<(), FieldError> {
-        let requests = self.requests_per_minute.unwrap_or(1);
-        rules::range("requests_per_minute", requests, 1, MAX_PER_MINUTE)?;
-        rules::range("tokens_per_minute", self.tokens_per_minute.unwrap_or(1), 1, MAX_PER_MINUTE)
-    }
-}
-
 impl Market {
-    /// The model that answers to a name at a time. An alias applies only while its model is for sale.
-    pub fn resolve<'a>(&'a self, name: &'a str, at_ms: u64) -> &'a str {
-        let model = self.aliases.get(name).filter(|model| self.token_price(model, at_ms).is_some());
-        model.map_or(name, String::as_str)
-    }
-
     /// The price of a model at a time. `None` if the model has no price then, or is withdrawn.
     pub fn token_price(&self, model: &str, at_ms: u64) -> Option<&TokenPrice> {
         let (_, price) = latest(self.token_prices.get(model)?, |price| price.from_ms <= at_ms)?;

@@ -185,4 +185,5 @@ pub enum Problem {
     OverJobLimit { queue: String, kind: LimitKind, of_user: bool, most: u64, needs: u64, left: u64 },
     BudgetNeedsTimeLimit { queue: String },
     Team(TeamProblem),
+    IdleStartOverLimit { queue: String, limit_ms: u64 },
 }

@@ -28,4 +28,8 @@ pub enum TeamProblem {
     TenantsQueue { queue: String },
     OverLimit { team: String, kind: LimitKind, of_user: bool, most: u64, needs: u64, left: u64 },
     NeedsTimeLimit { team: String },
+    ModelOfTenant,
+    ModelForSale { model: String },
+    ModelOfTeams { model: String },
+    Unconfirmed { team: String },
 }

@@ -82,12 +82,14 @@ pub enum Note {
         /// The attempt whose logs receive the output.
         attempt: u32,
     },
-    /// All GPUs of the job are idle.
+    /// The job's GPUs are idle.
     IdleWarning {
         /// The idle time.
         idle_s: u64,
         /// When the queue cancels the job, unless it uses a GPU before then.
         deadline_ms: Option<u64>,
+        /// The numbers of its idle GPUs and of all its GPUs, if they differ.
+        part: Since<8, Option<(u32, u32)>>,
     },
     /// One replica of a running job was given its resources.
     ReplicaStarts {
@@ -485,10 +487,12 @@ pub enum Why {
         /// The exit code of its container.
         exit_code: i32,
     },
-    /// The queue canceled the job, because all of its GPUs were idle.
+    /// The queue canceled the job, because its GPUs were idle.
     Idle {
         /// The idle time.
         idle_s: u64,
+        /// The numbers of its idle GPUs and of all its GPUs, if they differ.
+        part: Since<8, Option<(u32, u32)>>,
     },
     /// The job's pods would exceed a ResourceQuota of their namespace.
     AwaitsQuota,

@@ -24,6 +24,7 @@ impl Cluster {
     /// Checks that the queue of a filler guarantees the minimums of all its fillers.
     pub(crate) fn check_guarantee(&self, spec: &FillerSpec) -> Result<(), FieldError> {
         self.check_throughput(spec)?;
+        self.check_audience(spec)?;
         let Some(name) = &spec.serving.queue else { return Ok(()) };
         self.check_queue(name, &spec.tenant)?;
         let others = self.fillers.values().map(|filler| &*filler.spec);

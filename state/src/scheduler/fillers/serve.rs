@@ -7,7 +7,7 @@ use serde::Serialize;
 use crate::{
     model::{
         FieldError, Since,
-        reasons::Problem,
+        reasons::{Problem, TeamProblem},
         rules::{Problems, model_name, name, range, time},
     },
     scheduler::{
@@ -32,6 +32,8 @@ pub struct Serve {
     pub concurrency: u32,
     /// The only tenant that the filler serves. `None` means every tenant.
     pub tenant: Option<String>,
+    /// The teams whose members can call the model for free, or [`Serve::ALL_TEAMS`]. If there are any, no tenant can.
+    pub teams: Since<8, Vec<String>>,
 }
 
 /// An inference engine.
@@ -65,6 +67,9 @@ pub struct Autoscaled {
 }
 
 impl Serve {
+    /// The entry of [`Serve::teams`] that stands for every team.
+    pub const ALL_TEAMS: &str = "*";
+
     pub(crate) fn check(&self, spec: &FillerSpec, found: &mut Problems) {
         found.check(model_name("serve.model", &self.model));
         found.check(range("serve.concurrency", self.concurrency.into(), 1, 65_536));
@@ -73,6 +78,17 @@ impl Serve {
         }
         if let Some(tenant) = &self.tenant {
             found.check(name("serve.tenant", tenant));
+        }
+        found.check(range("serve.teams", self.teams.len() as u64, 0, 1_024));
+        self.teams
+            .iter()
+            .filter(|team| *team != Serve::ALL_TEAMS)
+            .for_each(|team| found.check(name("serve.teams", team)));
+        if self.tenant.is_some() && !self.teams.is_empty() {
+            found.check(Err(FieldError::invalid(
+                "serve.teams",
+                Problem::Team(TeamProblem::ModelOfTenant),
+            )));
         }
         if spec.readiness.is_none() {
             found.check(Err(FieldError::invalid("readiness", Problem::ServedWithoutProbe)));

@@ -6,6 +6,7 @@ use crate::{
     Cluster,
     model::{Earlier, JobId, months::month_start_ms, reasons::Why},
     scheduler::{
+        accounting::Ledger,
         claims::Claims,
         goodput::{
             Culprit, Goodput, Interruption, JobGoodput, Setback,
@@ -107,6 +108,7 @@ impl Cluster {
             sums.sales.delay_gpu_ms =
                 now_ms.saturating_sub(held_ms) * self.meter_mut(id).milli / 1_000;
             self.book_goodput(id, [(month_start_ms(now_ms), sums)]);
+            Ledger::add_cost(self, attempt, *sums.sales);
         }
         if let Some(job) = self.jobs.get(id).filter(|job| job.attempt == 1 && self.is_counted(job))
         {
@@ -169,6 +171,9 @@ impl Cluster {
                 .drain(..meter.interruptions.len().saturating_sub(INTERRUPTIONS - 1));
             meter.interruptions.push(interruption);
             (meter.from_ms, meter.is_waiting) = (period.end_ms(), waits);
+            if sums.sales.preemptions > 0 {
+                Ledger::add_cost(self, attempt, *sums.sales);
+            }
         }
         self.meter_mut(id).charge_interruptions(&period);
         self.book_goodput(id, period.by_month().chain(count));

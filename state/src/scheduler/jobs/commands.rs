@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use rowen_planted::{Bug, planted};
 
+use crate::scheduler::jobs::HistoryIndex;
 use crate::{
     Cluster,
     model::{
@@ -295,6 +296,7 @@ impl Cluster {
             let key = Cluster::end_key(ends.last);
             outcome.records.push(self.record(key, id));
         }
+        HistoryIndex::add(self, &job, outcome);
         outcome.records.push(self.record(Cluster::job_key(id), job));
         if inputs.is_some() {
             *self.jobs.get_mut(id).expect("it was just changed").inputs = inputs;

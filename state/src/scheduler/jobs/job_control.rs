@@ -78,6 +78,8 @@ pub struct Control {
     pub checkpoint_on_notice: Since<7, Option<bool>>,
     /// Everybody who can view the job can read its logs.
     pub shares_logs: Since<8, bool>,
+    /// How long each attempt may leave its GPUs idle before the queue's idle limits begin to count.
+    pub idle_start_ms: Since<8, u64>,
 }
 
 /// A signal that precedes SIGTERM.
@@ -105,6 +107,7 @@ impl Control {
         if spec.saves_on_notice() {
             found.check(spec.check_interruptible());
         }
+        found.check(time("idle_start", *self.idle_start_ms, 0, MAX_DURATION_MS));
         found.check(time("tolerance", *self.tolerance_ms, 0, MAX_TOLERANCE_MS));
         found.check(time(
             "failure_notice",

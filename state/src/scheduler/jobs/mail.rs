@@ -33,6 +33,14 @@ pub enum MailEvent {
     Limit90,
     /// The attempt has reached its time limit.
     Limit,
+    /// The job has received an idle warning. Every job that requests any mail is told.
+    Idle,
+}
+
+impl MailEvent {
+    fn bit(self) -> u16 {
+        if self == MailEvent::Idle { ARRAY_TASKS << 1 } else { 1 << self as u16 }
+    }
 }
 
 /// The events before the time limit, with their percentages of it.
@@ -108,7 +116,11 @@ impl MailTypes {
     }
 
     pub(crate) fn has(self, event: MailEvent) -> bool {
-        self.0 & (1 << event as u16) != 0
+        self.0 & event.bit() != 0
+    }
+
+    pub(crate) fn wants(self, event: MailEvent) -> bool {
+        self.has(event) || (event == MailEvent::Idle && self.0 != 0)
     }
 
     pub(crate) fn is_for_each_task(self) -> bool {
@@ -116,11 +128,11 @@ impl MailTypes {
     }
 
     pub(crate) fn insert(&mut self, event: MailEvent) {
-        self.0 |= 1 << event as u16;
+        self.0 |= event.bit();
     }
 
     pub(crate) fn remove(&mut self, event: MailEvent) {
-        self.0 &= !(1 << event as u16);
+        self.0 &= !event.bit();
     }
 }
 

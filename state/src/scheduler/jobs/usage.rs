@@ -26,6 +26,32 @@ pub struct Usage {
     pub idle_gpus: GpuMask,
     /// The share of a Slurm job's script, without its steps. Only a single task has it.
     pub script: Since<5, Option<ProcessUsage>>,
+    /// How long its GPUs were measured as active and as idle.
+    pub gpu_time: Since<8, GpuTime>,
+}
+
+/// The measured time of some GPUs. A share of a GPU counts as its fraction.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GpuTime {
+    /// The GPU-milliseconds above the queue's threshold of utilization.
+    pub active_ms: u64,
+    /// The other GPU-milliseconds.
+    pub idle_ms: u64,
+}
+
+impl GpuTime {
+    /// All measured time.
+    pub fn total_ms(self) -> u64 {
+        self.active_ms.saturating_add(self.idle_ms)
+    }
+
+    /// Applies `combine` to each pair of values.
+    pub(crate) fn with(self, other: GpuTime, combine: fn(u64, u64) -> u64) -> GpuTime {
+        GpuTime {
+            active_ms: combine(self.active_ms, other.active_ms),
+            idle_ms: combine(self.idle_ms, other.idle_ms),
+        }
+    }
 }
 
 impl Usage {
@@ -40,6 +66,7 @@ impl Usage {
             peak_gpu_memory_mib: self.peak_gpu_memory_mib.max(other.peak_gpu_memory_mib),
             idle_gpus: GpuMask::NONE,
             script: Since(None),
+            gpu_time: self.gpu_time.with(*other.gpu_time, u64::saturating_add).into(),
         }
     }
 }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rowen_topology::{FabricRecord, NodeRecord};
 
+use crate::scheduler::accounting::Ledger;
 use crate::scheduler::queues::KeptGpus;
 use crate::{
     Cluster,
@@ -69,6 +70,7 @@ impl Cluster {
             return Err(Refusal::JobNotAlone(id));
         }
         KeptGpus::recount(self);
+        Ledger::follow_all(self);
         self.reseat();
         self.forget_parts(&new);
         if had_sites || SiteRules::apply_to(self) {

@@ -17,7 +17,7 @@ use crate::{
     },
     scheduler::{
         claims::Claims,
-        jobs::{JobSpec, Resources, spec::MAX_DURATION_MS},
+        jobs::{IdleRules, JobSpec, Resources, spec::MAX_DURATION_MS},
         nodes::WHOLE_MILLI,
     },
 };
@@ -47,12 +47,14 @@ pub struct QueuePolicy {
     pub allow_accounts: BTreeSet<String>,
     /// The tenants, teams and accounting labels whose jobs are rejected.
     pub deny_accounts: BTreeSet<String>,
-    /// A job is warned when all of its GPUs have been idle for this long.
+    /// A job is warned when it has been idle for this long.
     pub idle_warn_ms: u64,
-    /// A job is canceled when all of its GPUs have been idle for this long.
+    /// A job is canceled when it has been idle for this long.
     pub idle_stop_ms: u64,
     /// New jobs with at most this many GPUs are assumed to save a checkpoint on notice, unless they opt out.
     pub checkpoint_on_notice_gpus: Since<7, u32>,
+    /// What the idle limits and the ledger count as idle.
+    pub idle: Since<8, IdleRules>,
 }
 
 impl QueuePolicy {
@@ -62,6 +64,9 @@ impl QueuePolicy {
         rules::time("default_time", self.default_time_ms, 0, longest_ms)?;
         rules::time("idle_stop", self.idle_stop_ms, 0, MAX_DURATION_MS)?;
         rules::time("idle_warn", self.idle_warn_ms, 0, least(self.idle_stop_ms, MAX_DURATION_MS))?;
+        rules::range("idle_threshold", self.idle.threshold_percent.into(), 0, 99)?;
+        rules::range("idle_share", self.idle.gpus_percent.into(), 0, 100)?;
+        rules::time("max_idle_start", self.idle.max_start_ms, 0, MAX_DURATION_MS)?;
         let cpus = self.default_cpus_per_gpu.into();
         rules::range("default_cpus_per_gpu", cpus, 0, MAX_CPUS_PER_GPU)?;
         for (field, mib, most_mib) in [
@@ -98,6 +103,7 @@ impl Policies<'_> {
         QueuePolicy {
             idle_warn_ms,
             idle_stop_ms,
+            idle: self.idle_rules().into(),
             allow_accounts: self.accounts(|one| &one.allow_accounts).cloned().unwrap_or_default(),
             deny_accounts: self.accounts(|one| &one.deny_accounts).cloned().unwrap_or_default(),
             ..self.without_accounts()
@@ -111,6 +117,19 @@ impl Policies<'_> {
             (0, stop_ms) => Some((stop_ms / 2, stop_ms)),
             limits => Some(limits),
         })
+    }
+
+    /// The nearest setting of each rule.
+    pub fn idle_rules(&self) -> IdleRules {
+        let all = || self.0.iter().map(|one| *one.idle);
+        IdleRules {
+            threshold_percent: all()
+                .map(|one| one.threshold_percent)
+                .find(|own| *own > 0)
+                .unwrap_or(0),
+            gpus_percent: all().map(|one| one.gpus_percent).find(|own| *own > 0).unwrap_or(0),
+            max_start_ms: all().map(|one| one.max_start_ms).find(|own| *own > 0).unwrap_or(0),
+        }
     }
 
     /// The effective time limits and defaults. The shortest maximum applies, and otherwise the nearest setting.
@@ -168,6 +187,7 @@ impl Cluster {
     pub fn admit<'s>(&self, spec: &'s JobSpec) -> Result<Cow<'s, JobSpec>, FieldError> {
         let policies = self.policies(&spec.queue);
         check_account(self, &policies, &spec.queue, spec)?;
+        check_idle_start(&policies, spec)?;
         let policy = policies.without_accounts();
         if policy == QueuePolicy::default() && spec.pools().next().is_none() {
             return Ok(Cow::Borrowed(spec));
@@ -241,6 +261,7 @@ impl Cluster {
         let (policies, moves) = (self.policies(&new.queue), new.queue != old.queue);
         if moves {
             check_account(self, &policies, &new.queue, new)?;
+            check_idle_start(&policies, new)?;
         }
         let limit_ms = |spec: &JobSpec| spec.time_limit_ms.unwrap_or(u64::MAX);
         let is_checked = match names_limit {
@@ -269,6 +290,17 @@ fn check_account(
     let problem =
         Problem::AccountNotAllowed { queue: queue.to_owned(), account: account.to_owned() };
     Err(FieldError::invalid("queue", problem))
+}
+
+/// A queue that cancels no idle job accepts any start.
+fn check_idle_start(policies: &Policies<'_>, spec: &JobSpec) -> Result<(), FieldError> {
+    let (start_ms, cancels) = (*spec.control.idle_start_ms, |(_, stop_ms): (u64, u64)| stop_ms > 0);
+    if start_ms == 0 || !policies.idle_limits_ms().is_some_and(cancels) {
+        return Ok(());
+    }
+    let limit_ms = policies.idle_rules().max_start_ms;
+    let problem = Problem::IdleStartOverLimit { queue: spec.queue.clone(), limit_ms };
+    if start_ms > limit_ms { Err(FieldError::invalid("idle_start", problem)) } else { Ok(()) }
 }
 
 fn default_time(policy: &QueuePolicy, spec: &mut JobSpec) {

@@ -8,7 +8,7 @@ use serde::Serialize;
 use crate::{
     Cluster,
     model::{
-        Answer, FieldError, Principal, QueueId, Reply, Standing,
+        Answer, FieldError, Principal, QueueId, RateLimits, Reply, Standing,
         reasons::{Absent, Problem, Refusal, TeamProblem},
         rules::{self, clip},
     },
@@ -74,6 +74,8 @@ pub struct TeamSettings {
     pub leads: Option<BTreeSet<String>>,
     /// Sets the guarantee of the queue that has the team's name, and creates that queue if necessary.
     pub guarantee_gpus: Option<u64>,
+    /// Replaces [`Roster::token_limits`].
+    pub token_limits: Option<RateLimits>,
 }
 
 impl TeamCommand {
@@ -96,10 +98,20 @@ impl TeamCommand {
                 rules::range("groups", groups.len() as u64, 0, MAX_GROUPS as u64)?;
                 let entries = Vec::from_iter(groups.iter().map(|name| Member::Group(name).text()));
                 Member::check_all("groups", &entries, |_| true)?;
-                person(cluster, user)?.groups.insert(*source, groups.clone());
+                let (now_ms, person) = (cluster.meta.now_ms, person(cluster, user)?);
+                person.groups.insert(*source, groups.clone());
+                person.confirmed_ms.insert(*source, now_ms);
             }
         }
         Ok(Reply::Done)
+    }
+
+    /// The user, if the command can change nobody else's teams.
+    pub(crate) fn only_user(&self) -> Option<&str> {
+        match self {
+            TeamCommand::Choose { user, .. } | TeamCommand::Groups { user, .. } => Some(user),
+            _ => None,
+        }
     }
 
     /// The text for the audit log.
@@ -123,6 +135,7 @@ impl TeamSettings {
     pub fn validate(&self) -> Result<(), FieldError> {
         let own = &self.account;
         own.validate()?;
+        self.token_limits.unwrap_or_default().validate()?;
         let only_limit = |quota: &Quota| Quota { guarantee_gpus: 0, ..*quota };
         let allowed = QueueSpec {
             parent: own.parent.clone(),
@@ -203,7 +216,8 @@ impl TeamSettings {
         let joined =
             |name: &String| (name.clone(), old.members.get(name).copied().unwrap_or(index));
         let members = listed.union(&leads).map(joined).collect();
-        Roster { id: old.id, members, leads, queue: self.queue.clone() }
+        let token_limits = self.token_limits.unwrap_or(old.token_limits);
+        Roster { id: old.id, members, leads, queue: self.queue.clone(), token_limits }
     }
 
     /// The new settings of the team's own queue, if they change.

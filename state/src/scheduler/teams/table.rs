@@ -10,7 +10,7 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use crate::{
     Cluster,
-    model::{QueueId, Table},
+    model::{QueueId, RateLimits, Table},
     scheduler::{queues::Queue, teams::Member},
 };
 
@@ -32,6 +32,8 @@ pub struct Roster {
     pub leads: BTreeSet<String>,
     /// The queue of its jobs that name none. If absent, the parent's applies.
     pub queue: Option<String>,
+    /// The limits that the personal API keys of the team, and of the teams below it, share.
+    pub token_limits: RateLimits,
 }
 
 /// What has reported a person's groups.
@@ -50,6 +52,8 @@ pub struct Person {
     pub name: String,
     /// The groups that each source reported last. With only one set, each source would undo the other's memberships.
     pub groups: BTreeMap<GroupSource, BTreeSet<String>>,
+    /// When each source last reported them.
+    pub confirmed_ms: BTreeMap<GroupSource, u64>,
     /// The chosen default team. It applies only while the user is a member.
     pub(crate) team: Option<QueueId>,
 }
@@ -154,6 +158,25 @@ impl Teams {
         }
     }
 
+    /// When a source last confirmed a user's membership. `None` if it needs no confirmation, because the team lists the
+    /// user by name, or because the user of the default team has never logged in.
+    pub(crate) fn confirmed_ms(&self, user: &str, team: &str) -> Option<u64> {
+        let members = self
+            .named(team)
+            .filter(|_| team != DEFAULT_TEAM)
+            .map(|team| &self.roster(team).members);
+        let person =
+            self.person(user).filter(|_| members.is_none_or(|all| !all.contains_key(user)))?;
+        let is_listed = |group: &String| {
+            members.is_some_and(|all| all.contains_key(&Member::Group(group).text()))
+        };
+        let sources = person
+            .groups
+            .iter()
+            .filter(|(_, groups)| members.is_none() || groups.iter().any(is_listed));
+        sources.filter_map(|(source, _)| person.confirmed_ms.get(source).copied()).max()
+    }
+
     /// Whether a user leads a team, or a team above it.
     pub fn is_lead(&self, user: &str, team: &str) -> bool {
         self.line(team).any(|one| self.roster(one).leads.contains(user))
@@ -200,6 +223,7 @@ impl Teams {
     pub(crate) fn forget_sign_in(&mut self, user: &str) {
         if let Some(person) = self.people.get_mut(Person::key(user)) {
             person.groups.remove(&GroupSource::SignIn);
+            person.confirmed_ms.remove(&GroupSource::SignIn);
         }
     }
 

@@ -8,3 +8,4 @@ pub(super) mod fixture;
 mod limits;
 mod private_files;
 mod streams;
+mod teams;

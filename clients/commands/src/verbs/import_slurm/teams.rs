@@ -127,6 +127,7 @@ impl Accounts {
                 Some(MemberList { names: (&BTreeSet::from_iter(old) | new).into_iter().collect() })
             };
             let request = SetTeamRequest {
+                token_limits: None,
                 members: with(members, &team.members),
                 leads: with(leads, &team.leads),
                 replaces_tenant: replaces_tenants,

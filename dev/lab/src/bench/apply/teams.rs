@@ -32,6 +32,7 @@ fn world(teams: u32) -> Result<World> {
     });
     for team in 0..teams {
         let settings = TeamSettings {
+            token_limits: None,
             account: QueueSpec {
                 limits: limits.clone().into(),
                 ..QueueSpec::named(&format!("team-{team}"))

@@ -94,6 +94,7 @@ pub(super) fn host(
     });
     filler.min_instances = keeps_warm.into();
     *filler.serving.serve = Some(Serve {
+        teams: Default::default(),
         model: MODEL.into(),
         engine: Engine::Vllm,
         autoscale,

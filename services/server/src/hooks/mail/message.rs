@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use rowen_state::messages::{Reader, Words};
 use rowen_state::{
     Cluster,
     model::{JobId, UserKind, reasons::Why},
@@ -83,6 +84,11 @@ impl Message {
             subject += &format!(", {label} time {time}");
             variables.push((variable, time));
         }
+        let warning = job.idle_warning.as_deref().filter(|_| mail.event == MailEvent::Idle);
+        if let Some(note) = warning.and_then(|warning| warning.note()) {
+            let words = Words::new(view, Reader::Tenant(&job.spec.tenant));
+            subject += &format!(", {}", words.event(Some(job), &note).sentence);
+        }
         if matches!(mail.event, MailEvent::End | MailEvent::Fail) {
             let code = job.exit_code;
             subject += &match &job.array {
@@ -115,6 +121,7 @@ fn kind(event: MailEvent) -> &'static str {
         MailEvent::Limit80 => "Reached 80% of time limit",
         MailEvent::Limit90 => "Reached 90% of time limit",
         MailEvent::Limit => "Reached time limit",
+        MailEvent::Idle => "Idle",
     }
 }
 

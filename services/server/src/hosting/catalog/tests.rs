@@ -82,6 +82,7 @@ impl World {
     /// The bits of `variant` select the model, the tenant, the command and the concurrency.
     fn deploy(&mut self, name: &str, max_instances: u32, variant: u64) {
         let serve = v1::Serve {
+            teams: Vec::new(),
             model: format!("m{}", variant & 1),
             engine: "vllm".into(),
             tenant: if variant & 2 == 0 { "" } else { "acme" }.into(),
@@ -180,6 +181,7 @@ impl Gateway {
         let catalog = Catalog::new(v1::WatchCatalogRequest {
             gateway: "g".into(),
             separate_instances: true,
+            knows_teams: true,
             site: String::new(),
         });
         Gateway { catalog, models: BTreeMap::new(), instances: Served::new() }

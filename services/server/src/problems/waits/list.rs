@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use rowen_state::commerce::hosting::TeamModels;
 use rowen_state::{
     Cluster,
     commerce::{Commerce, hosting::KeyState},
@@ -249,8 +250,8 @@ pub(super) fn has_pods(view: &Cluster) -> bool {
         || view.fillers().values().any(|filler| filler.spec.serving.pods.is_some())
 }
 
-/// Whether a buyer could send a request.
+/// Whether anybody could send a request.
 pub(super) fn needs_gateway(view: &Cluster) -> bool {
-    !view.commerce().market().token_prices.is_empty()
+    (!view.commerce().market().token_prices.is_empty() || TeamModels::exist(view))
         && view.commerce().keys().values().any(|key| key.state(view.now_ms()) == KeyState::Active)
 }

@@ -40,6 +40,10 @@ use crate::{
     system_time::boot_ms,
 };
 
+/// The active and idle time of a node's running tasks is logged this often, or less often in a large cluster.
+const BOOKING_MS: u64 = 60_000;
+const BOOKING_MS_PER_NODE: u64 = 500;
+
 /// The number of heartbeats, of reports and of other messages that one agent may have waiting.
 const BUSY: usize = 32;
 
@@ -237,6 +241,8 @@ impl Session {
         }
         let view = self.server.log.view();
         let (mut known, mut changed) = (Vec::new(), Vec::new());
+        let period_ms = BOOKING_MS.max(BOOKING_MS_PER_NODE * view.nodes().len() as u64);
+        let mut is_due = false;
         for report in tasks.iter().map(|task| convert::task_report(self.node, task)) {
             let own =
                 view.allocations().get(report.allocation).filter(|own| own.epoch == report.epoch);
@@ -244,11 +250,14 @@ impl Session {
             let Some(task) = task.filter(|task| task.node == self.node && task.phase.up()) else {
                 continue;
             };
-            if report
-                .usage
-                .as_ref()
-                .is_some_and(|usage| usage.idle_gpus.and(task.gpus) != task.idle_gpus())
-            {
+            let usage = report.usage.as_deref().copied().unwrap_or_default();
+            let booked_ms = task.usage.as_ref().map_or(0, |usage| usage.gpu_time.total_ms());
+            let unbooked_ms = usage.gpu_time.total_ms().saturating_sub(booked_ms);
+            let milli = own.map_or(0, |own| own.resources.taken_milli() * task.gpus.count());
+            let has_new_idle_gpus =
+                report.usage.is_some() && usage.idle_gpus.and(task.gpus) != task.idle_gpus();
+            is_due |= has_new_idle_gpus || unbooked_ms > period_ms * u64::from(milli) / 1_000;
+            if has_new_idle_gpus || unbooked_ms > 0 {
                 // The phase Ready would claim that the probe passes, which a measurement does not show.
                 let phase = TaskPhase::Running;
                 changed.push(TaskReport { phase, instance: None, ..report.clone() });
@@ -257,9 +266,7 @@ impl Session {
         }
         self.connection.keep_measured(known);
         // If the replica is busy now, the next measurement brings the change again.
-        if !changed.is_empty()
-            && let Ok(permit) = self.busy.clone().try_acquire_owned()
-        {
+        if is_due && let Ok(permit) = self.busy.clone().try_acquire_owned() {
             task::spawn(self.write_down(Command::Report(changed), permit));
         }
     }

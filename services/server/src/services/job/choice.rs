@@ -70,6 +70,15 @@ impl Choice {
         all
     }
 
+    /// Every selected job has one of these users or submitters. Empty if it can have any.
+    pub(super) fn users<'a>(&'a self, seen: &Seen<'a>) -> Vec<&'a str> {
+        match &self.asked {
+            asked if !asked.user.is_empty() => vec![&asked.user],
+            asked if asked.mine => vec![&seen.principal.name, &seen.principal.user.name],
+            _ => Vec::new(),
+        }
+    }
+
     pub(super) fn filters_by_name(&self) -> bool {
         !self.asked.name.is_empty()
     }

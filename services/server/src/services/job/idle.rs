@@ -21,15 +21,18 @@ pub(crate) fn list(seen: &Seen<'_>, leading: &Leading, min_idle_ms: u64) -> v1::
     all.retain(|one| seen.has(one.job));
     all.sort_by_key(|one| Reverse(one.idle_ms.saturating_mul(one.idle_gpus.into())));
     let jobs =
-        all.iter().take(MAX_LISTED).map(|&Idle { job, gpus, idle_gpus, idle_ms }| v1::IdleJob {
-            id: seen.label(job),
-            name: job.spec.name.clone(),
-            user: seen.view.user_of_job(job).name,
-            queue: job.spec.queue.clone(),
-            gpus,
-            idle_gpus,
-            idle_ms,
-            stops_unix_ms: seen.view.idle_deadline_ms(job, idle_ms).filter(|_| idle_gpus == gpus),
+        all.iter().take(MAX_LISTED).map(|&Idle { job, gpus, idle_gpus, idle_ms, report }| {
+            v1::IdleJob {
+                id: seen.label(job),
+                name: job.spec.name.clone(),
+                user: seen.view.user_of_job(job).name,
+                queue: job.spec.queue.clone(),
+                gpus,
+                idle_gpus,
+                idle_ms,
+                stops_unix_ms: report
+                    .and_then(|report| seen.view.idle_deadline_ms(job, report.idle_ms)),
+            }
         });
     v1::IdleJobs { jobs: jobs.collect(), omitted: all.len().saturating_sub(MAX_LISTED) as u32 }
 }
@@ -42,23 +45,21 @@ pub(crate) fn endangered(
 ) -> Vec<v1::DryRunEffect> {
     let effect = |Idle { job, gpus, idle_gpus, .. }| {
         let [old, new] = [seen.view, after].map(|view| {
-            view.policies(&job.spec.queue)
-                .idle_limits_ms()
-                .map(|(_, stop_ms)| stop_ms)
-                .filter(|ms| *ms > 0)
+            let policies = view.policies(&job.spec.queue);
+            let stop_ms = policies.idle_limits_ms().map(|(_, stop_ms)| stop_ms);
+            stop_ms.filter(|ms| *ms > 0 && idle_gpus >= policies.idle_rules().least_gpus(gpus))
         });
         let is_stricter = new? < old.unwrap_or(u64::MAX);
-        let later = IdleReport { job: job.id, attempt: job.attempt, idle_ms: u64::MAX };
-        (is_stricter && idle_gpus == gpus && seen.has(job) && after.is_idle_news(&later)).then(
-            || {
-                let (name, user) = (seen.label(job), seen.view.user_of_job(job).name);
-                let message = format!(
-                    "warn and then cancel job {name} ({}, user {user}) if it stays idle",
-                    job.spec.name
-                );
-                v1::DryRunEffect { kind: "job".into(), name, message, user, lost_gpu_ms: 0 }
-            },
-        )
+        let later =
+            IdleReport { job: job.id, attempt: job.attempt, idle_ms: u64::MAX, part: None.into() };
+        (is_stricter && seen.has(job) && after.is_idle_news(&later)).then(|| {
+            let (name, user) = (seen.label(job), seen.view.user_of_job(job).name);
+            let message = format!(
+                "warn and then cancel job {name} ({}, user {user}) if it stays idle",
+                job.spec.name
+            );
+            v1::DryRunEffect { kind: "job".into(), name, message, user, lost_gpu_ms: 0 }
+        })
     };
     find(seen.view, leading, 1).into_iter().filter_map(effect).collect()
 }

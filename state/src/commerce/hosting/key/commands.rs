@@ -8,12 +8,12 @@ use crate::{
     access::SecretHash,
     commerce::{
         Commerce,
-        hosting::{ApiKey, KeyChange},
+        hosting::{ApiKey, KeyChange, key::personal::NO_BUYER},
         market::{commands::may_see, line},
     },
     model::{
         Earlier, FieldError, KeyId, Principal, Standing,
-        reasons::{Absent, Counted, Problem, Refusal},
+        reasons::{Absent, Counted, Problem, Refusal, TeamProblem},
         rules::{self, clip},
     },
     scheduler::jobs::spec::DAY_MS,
@@ -30,31 +30,97 @@ impl Commerce {
     pub(crate) fn create_key(
         cluster: &mut Cluster,
         (tenant, name): (&str, &str),
-        (sha256, hint): (SecretHash, &str),
+        secret: (SecretHash, &str),
         settings: &KeyChange,
         by: &Principal,
     ) -> Result<KeyId, Refusal> {
+        Self::check_new_key(cluster, name, secret.1, settings)?;
+        let buyer = cluster.commerce.buyer_named(tenant).filter(|_| may_see(by, tenant));
+        let buyer = buyer.ok_or_else(|| Absent::Buyer(clip(tenant.to_owned())))?.id;
+        cluster.commerce.check_buyer(tenant)?;
+        let key =
+            ApiKey { buyer, tenant: tenant.to_owned(), name: name.to_owned(), ..ApiKey::default() };
+        Self::add_key(cluster, key, secret, settings, by)
+    }
+
+    pub(crate) fn create_personal_key(
+        cluster: &mut Cluster,
+        (team, name): (Option<&str>, &str),
+        secret: (SecretHash, &str),
+        settings: &KeyChange,
+        by: &Principal,
+    ) -> Result<KeyId, Refusal> {
+        Self::check_new_key(cluster, name, secret.1, settings)?;
+        if by.tenant().is_some() {
+            return Err(FieldError::invalid("team", Problem::Team(TeamProblem::OfTenant)).into());
+        }
+        let user = by.job_user(cluster);
+        let team = Some(Self::team_for_key(cluster, &user, team)?.into()).into();
+        let known = cluster.commerce.personal_keys(&user).next().map(|key| key.tenant.clone());
+        let tenant = known.unwrap_or_else(|| format!("_person{}", *cluster.meta.last_key + 1));
+        let key =
+            ApiKey { buyer: NO_BUYER, tenant, name: name.to_owned(), team, ..ApiKey::default() };
+        Self::add_key(cluster, key, secret, settings, by)
+    }
+
+    fn check_new_key(
+        cluster: &Cluster,
+        name: &str,
+        hint: &str,
+        settings: &KeyChange,
+    ) -> Result<(), Refusal> {
         rules::name("name", name)?;
         if name.bytes().all(|byte| byte.is_ascii_digit()) {
             return Err(FieldError::invalid("name", Problem::NumericKeyName).into());
         }
         line("hint", hint, 8)?;
-        Self::check_key_change(cluster, settings)?;
-        let buyer = cluster.commerce.buyer_named(tenant).filter(|_| may_see(by, tenant));
-        let buyer = buyer.ok_or_else(|| Absent::Buyer(clip(tenant.to_owned())))?.id;
-        cluster.commerce.check_buyer(tenant)?;
-        let actor = cluster.access.acting_member(by)?;
+        Ok(Self::check_key_change(cluster, settings)?)
+    }
+
+    /// The member or colleague who acts on a key, and whether that is an administrator or an operator.
+    fn actor(
+        cluster: &Cluster,
+        key: &ApiKey,
+        by: &Principal,
+    ) -> Result<Option<(String, bool)>, Absent> {
+        match key.team.is_some() {
+            true => Ok(Some((by.job_user(cluster), by.standing == Standing::RunsIt))),
+            false => cluster.access.acting_member(by),
+        }
+    }
+
+    /// Fails unless the caller owns the key or manages it. Returns whether the caller manages it.
+    fn check_key_owner(cluster: &Cluster, id: KeyId, by: &Principal) -> Result<bool, Refusal> {
+        let key = cluster.commerce.visible_key(id, by)?;
+        match Self::actor(cluster, key, by)? {
+            Some((name, false)) if key.member.as_ref() == Some(&name) => Ok(false),
+            Some((_, false)) if key.team.is_some() => Err(Absent::Key(id).into()),
+            Some((_, false)) => Err(Refusal::NotAdministrator),
+            _ => Ok(true),
+        }
+    }
+
+    /// `key` has its name and its owner.
+    fn add_key(
+        cluster: &mut Cluster,
+        key: ApiKey,
+        (sha256, hint): (SecretHash, &str),
+        settings: &KeyChange,
+        by: &Principal,
+    ) -> Result<KeyId, Refusal> {
+        let (actor, name, tenant) = (Self::actor(cluster, &key, by)?, &*key.name, &*key.tenant);
         // A new key would escape the limit.
         if let Some((name, false)) = &actor
             && let Some(key) = cluster
                 .commerce
-                .keys_of(buyer)
+                .keys_of_tenant(tenant)
                 .find(|key| key.imposed.is_some() && key.member.as_ref() == Some(name))
         {
             return Err(Refusal::KeyLimited(key.name.clone()));
         }
         let member = actor.map(|(name, _)| name).into();
-        let live = || cluster.commerce.keys_of(buyer).filter(|key| key.revoked_ms.is_none());
+        let live =
+            || cluster.commerce.keys_of_tenant(tenant).filter(|key| key.revoked_ms.is_none());
         if live().any(|key| key.name == name) {
             return Err(Refusal::KeyExists(name.to_owned()));
         }
@@ -73,14 +139,11 @@ impl Commerce {
         let id = KeyId(*cluster.meta.last_key);
         let mut key = ApiKey {
             id,
-            buyer,
-            tenant: tenant.to_owned(),
-            name: name.to_owned(),
             sha256,
             hint: hint.to_owned(),
             created_ms: cluster.meta.now_ms,
             member,
-            ..ApiKey::default()
+            ..key
         };
         key.change(settings);
         cluster.commerce.key_index.add(&key);
@@ -95,11 +158,11 @@ impl Commerce {
         by: &Principal,
     ) -> Result<KeyId, Refusal> {
         cluster.commerce.unrevoked_key(id, by)?;
-        cluster.access.check_owner(by, cluster.commerce.visible_key(id, by)?.member.as_deref())?;
+        Self::check_key_owner(cluster, id, by)?;
         Self::check_key_change(cluster, change)?;
-        let (actor, has_limits) =
-            (cluster.access.acting_member(by)?, cluster.has(Earlier::MemberLimits));
         let key = cluster.commerce.visible_key(id, by)?;
+        let (actor, has_limits) =
+            (Self::actor(cluster, key, by)?, cluster.has(Earlier::MemberLimits));
         match actor {
             Some((_, false)) if !key.permits(change) => {
                 return Err(Refusal::KeyLimited(key.name.clone()));
@@ -120,26 +183,34 @@ impl Commerce {
         id: KeyId,
         by: &Principal,
     ) -> Result<KeyId, Refusal> {
-        let &ApiKey { buyer, revoked_ms, ref member, ref imposed, .. } =
-            cluster.commerce.visible_key(id, by)?;
-        cluster.access.check_owner(by, member.as_deref())?;
-        if imposed.is_some() && cluster.access.check_owner(by, None).is_ok() {
+        let manages = Self::check_key_owner(cluster, id, by)?;
+        let &ApiKey { revoked_ms, ref imposed, .. } = cluster.commerce.visible_key(id, by)?;
+        if imposed.is_some() && manages {
             *cluster.commerce.hosted.keys.get_mut(id).expect("looked up above").imposed = None;
         }
-        if revoked_ms.is_some() || planted(Bug::RevokeForgotten) {
-            return Ok(id);
+        if revoked_ms.is_none() && !planted(Bug::RevokeForgotten) {
+            Self::end_key(cluster, id);
         }
-        let tenant = cluster.commerce.visible_key(id, by)?.tenant.clone();
+        Ok(id)
+    }
+
+    /// Revokes a key that is not revoked yet.
+    pub(super) fn end_key(cluster: &mut Cluster, id: KeyId) {
+        let tenant =
+            cluster.commerce.hosted.keys.get(id).expect("the caller looked it up").tenant.clone();
         Self::settle_suspended_throughput(cluster, Some(&tenant));
-        let revoked =
-            || cluster.commerce.keys_of(buyer).filter_map(|key| Some((key.revoked_ms?, key.id)));
+        let revoked = || {
+            cluster
+                .commerce
+                .keys_of_tenant(&tenant)
+                .filter_map(|key| Some((key.revoked_ms?, key.id)))
+        };
         if let Some((_, oldest)) = revoked().min().filter(|_| revoked().count() >= TENANT_KEYS) {
             cluster.commerce.forget_key(oldest);
         }
         let key = cluster.commerce.hosted.keys.get_mut(id).expect("looked up above");
         (key.revoked_ms, key.is_suspended) = (Some(cluster.meta.now_ms), false);
         cluster.commerce.key_index.add(key);
-        Ok(id)
     }
 
     /// Returns the number of keys that were suspended until now.
@@ -183,7 +254,7 @@ impl Commerce {
         }
     }
 
-    fn forget_key(&mut self, id: KeyId) {
+    pub(super) fn forget_key(&mut self, id: KeyId) {
         let key = self.hosted.keys.remove(id).expect("the index of keys is derived");
         self.key_index.remove(&key);
     }

@@ -10,13 +10,17 @@ use crate::{
     commerce::{
         Commerce,
         hosting::{
-            REPORT_LINES, TokenReport, TokenUse,
+            ApiKey, REPORT_LINES, TokenReport, TokenUse,
             usage::{Gateway, OpenSum, SumId, name_hash},
         },
         market::{TokenCounts, TokenSum, line, tokens::PICOS_PER_MICRO},
     },
     model::{Earlier, months::month_start_ms, reasons::Refusal, rules},
-    scheduler::{accounting::HOUR_MS, guests::GuestTotals, jobs::spec::DAY_MS},
+    scheduler::{
+        accounting::{HOUR_MS, Ledger, Line, Measure},
+        guests::GuestTotals,
+        jobs::spec::DAY_MS,
+    },
 };
 
 /// An older report is acknowledged but not billed, because its gateway's last number may have been forgotten.
@@ -81,7 +85,7 @@ impl Commerce {
         GuestTotals::earn(cluster, &billed);
     }
 
-    /// Returns the billed amount in trillionths of a dollar, or `None` if the line is skipped.
+    /// Returns the billed amount in trillionths of a dollar, or `None` if the line is skipped or is a personal key's.
     fn bill_line(
         cluster: &mut Cluster,
         line: &TokenUse,
@@ -91,8 +95,14 @@ impl Commerce {
     ) -> Option<u128> {
         let counts = &line.counts;
         let highest = counts.by_type().into_iter().fold(counts.requests, u64::max);
-        let buyer = cluster.commerce.buyer_named(&line.tenant).map(|buyer| buyer.id);
-        let buyer = buyer.filter(|_| (1..=MAX_COUNT).contains(&highest))?;
+        (1..=MAX_COUNT).contains(&highest).then_some(())?;
+        Self::record_tokens(cluster, line, used_ms, u64::saturating_add);
+        let Some(buyer) = cluster.commerce.buyer_named(&line.tenant).map(|buyer| buyer.id) else {
+            let key = Self::personal_key(cluster, line)?;
+            key.spend(counts, 0, used_ms);
+            key.add_to_day(counts, 0, used_ms);
+            return None;
+        };
         let priced_ms = if *line.priced_ms > 0 { *line.priced_ms } else { used_ms };
         let billed = || Some(cluster.commerce.market.billed_price(&line.model, priced_ms)?.0);
         let at = batch_price.or_else(billed)?;
@@ -132,6 +142,42 @@ impl Commerce {
         Some(picos)
     }
 
+    /// Adds a line to the ledger, or subtracts it.
+    fn record_tokens(
+        cluster: &mut Cluster,
+        used: &TokenUse,
+        used_ms: u64,
+        combine: fn(u64, u64) -> u64,
+    ) {
+        let key =
+            cluster.commerce.hosted.keys.get(used.key).filter(|key| key.tenant == used.tenant);
+        let tenant = cluster
+            .commerce
+            .buyer_named(&used.tenant)
+            .map(|_| used.tenant.clone())
+            .unwrap_or_default();
+        let line = key
+            .and_then(|key| key.personal_line(cluster))
+            .unwrap_or(Line { tenant, ..Line::default() });
+        let TokenCounts { requests, input_tokens, cached_tokens, output_tokens } = used.counts;
+        Ledger::change(cluster, line, used_ms, |sums| {
+            for (measure, count) in [
+                (Measure::Requests, requests),
+                (Measure::InputTokens, input_tokens),
+                (Measure::CachedTokens, cached_tokens),
+                (Measure::OutputTokens, output_tokens),
+            ] {
+                sums[measure] = combine(sums[measure], count);
+            }
+        });
+    }
+
+    fn personal_key<'c>(cluster: &'c mut Cluster, line: &TokenUse) -> Option<&'c mut ApiKey> {
+        let keys = &mut cluster.commerce.hosted.keys;
+        keys.get(line.key).filter(|key| key.team.is_some() && key.tenant == line.tenant)?;
+        keys.get_mut(line.key)
+    }
+
     /// Takes tokens out of the open sums. The tokens that are already in a record are refunded with a correction.
     fn refund_line(
         cluster: &mut Cluster,
@@ -139,11 +185,15 @@ impl Commerce {
         used_ms: u64,
         billed_ms: u64,
     ) -> Option<()> {
-        let buyer = cluster.commerce.buyer_named(&line.tenant)?.id;
-        let (at, price) = cluster.commerce.market.billed_price(&line.model, *line.priced_ms)?;
-        let rates = price.rates_of(line.is_flex);
         let mut rest =
             Some(line.counts).filter(|it| it.by_type().iter().all(|n| *n <= MAX_COUNT))?;
+        Self::record_tokens(cluster, line, used_ms, u64::saturating_sub);
+        let Some(buyer) = cluster.commerce.buyer_named(&line.tenant).map(|buyer| buyer.id) else {
+            return Self::personal_key(cluster, line)
+                .map(|key| key.refund(line.counts, 0, used_ms));
+        };
+        let (at, price) = cluster.commerce.market.billed_price(&line.model, *line.priced_ms)?;
+        let rates = price.rates_of(line.is_flex);
         let newest = SumId::of((buyer, line), at, billed_ms, cluster.meta.now_ms);
         let from_ms = newest.from_ms.saturating_sub(HOUR_MS);
         for id in [newest, SumId::of((buyer, line), at, from_ms, cluster.meta.now_ms)] {

@@ -15,7 +15,7 @@ impl Cluster {
     pub(crate) fn mail(&mut self, id: JobId, event: MailEvent, outcome: &mut Outcome) {
         let job = self.jobs.get(id).expect("the caller looked it up");
         let wanted = MailTypes::of(&job.spec);
-        if !wanted.has(event) || job.mailed.has(event) || !self.sends_mail() {
+        if !wanted.wants(event) || job.mailed.has(event) || !self.sends_mail() {
             return;
         }
         let subject = if wanted.is_for_each_task() { job.whole() } else { job.turn() };

@@ -2,6 +2,7 @@
 
 use rowen_planted::{Bug, planted};
 
+use crate::scheduler::{accounting::Ledger, jobs::GpuTime};
 use crate::{
     Cluster,
     model::{
@@ -114,12 +115,19 @@ impl Cluster {
 
     /// Records a task's usage. The job's history receives an event when the first of its GPUs is found idle.
     fn measured(&mut self, report: &TaskReport, outcome: &mut Outcome) {
-        let mut is_new = false;
+        let (mut is_new, mut added) = (false, GpuTime::default());
         self.change_task(report.allocation, report.rank as usize, |task| {
             let was_busy = task.idle_gpus().is_empty();
+            let known = task.usage.as_ref().map(|usage| *usage.gpu_time).unwrap_or_default();
             task.usage.clone_from(&report.usage);
+            if let Some(usage) = &mut task.usage {
+                // Reports can be repeated, and a restarted agent continues from slightly older figures.
+                *usage.gpu_time = usage.gpu_time.with(known, u64::max);
+                added = usage.gpu_time.with(known, u64::saturating_sub);
+            }
             is_new = was_busy && report.phase.live() && !task.idle_gpus().is_empty();
         });
+        Ledger::measure(self, report.allocation, report.rank as usize, added);
         let allocation = self.allocations.get(report.allocation).expect("the caller looked it up");
         if let (Owner::Gang { job, .. }, true) = (allocation.owner, is_new)
             && self.tally(allocation).idle == 1
