@@ -58,12 +58,12 @@ def recorded(cluster, start, end):
 def start(cluster):
     for number, address in enumerate(cluster.addresses):
         cluster.start(f"r{number}", *cluster.prepare_replica(f"r{number}", address))
-        cluster.until("the replica answers", lambda: cluster.run("status", good=None).startswith("Cluster"))
+        cluster.run("cluster", "wait", "--voters", number + 1)
     gpu = {"model": "H100", "count": GPUS, "memory_mib": 81920}
-    nodes = {"names": f"n[1-{len(NODES)}]", "rack": "r", "leafs": f"leaf[1-{GPUS}]", "gpu": gpu}
+    nodes = {"names": f"n[1-{len(NODES)}]", "rack": "r", "leafs": f"leaf[1-{GPUS}]", "gpu": gpu, "cpus": 32, "memory_mib": 262144}
     cluster.run("fabric", "set", cluster.write("fabric.json", {"leafs": [{"names": nodes["leafs"]}], "nodes": [nodes]}))
     for node in NODES:
-        cluster.start(node, *cluster.prepare_agent(node, GPUS))
+        cluster.start(node, *cluster.prepare_agent(node, GPUS), "--allow-root-buyers")
     cluster.run("cluster", "wait", "--nodes", len(NODES))
     address = free_address()
     tls = cluster.certificate("gateway", "g")
@@ -111,14 +111,14 @@ def play(cluster, seconds):
     for _ in NODES[1:]:
         submit("active", GPUS, 0.2)
     at(0.2)
-    leader = cluster.json("status")["leader_addr"]
+    leader = next(one["addr"] for one in cluster.json("cluster", "status")["replicas"] if one["role"] == "leader")
     name = f"r{cluster.addresses.index(leader)}"
     cluster.kill(name)
     at(0.3)
     cluster.start(name)
     at(0.4)
-    quote = cluster.json("quote", "--tenant", "acme", "--gpus", GPUS, "--for", "1h", "--kind", "on-demand")["quote"]
-    lease = cluster.json("lease", "buy", quote["body"]["quote"])["id"]
+    quote = cluster.json("quote", "--gpus", GPUS, "--for", "1h", "--kind", "on-demand")["quote"]
+    lease = cluster.json("lease", "buy", quote["body"]["quote"], "--tenant", "acme")["id"]
     cluster.until("the lease starts", lambda: cluster.json("lease", "show", lease)["state"] == "active", 120, 0.2)
     note(cluster, "sold", GPUS)
     at(0.5)
@@ -127,7 +127,8 @@ def play(cluster, seconds):
     cluster.run("lease", "end", lease, "--yes")
     note(cluster, "sold", -GPUS)
     at(0.65)
-    victim = next(one["name"] for one in cluster.json("node", "list")["nodes"] if one["state"] == "idle")
+    nodes = cluster.json("node", "list")["nodes"]
+    victim = next(one["name"] for one in nodes if all(gpu["state"] == "idle" for gpu in one["gpus"]))
     cluster.kill(victim)
     note(cluster, "down", GPUS)
     at(0.7)

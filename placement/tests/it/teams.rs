@@ -5,6 +5,7 @@ use std::sync::Arc;
 use expect_test::expect;
 use rowen_state::{
     command::Command,
+    commerce::hosting::{Hosting, KeyState},
     model::{JobChange, JobId, LimitKind, Reply, Settings},
     scheduler::{
         accounting::HOUR_MS,
@@ -147,6 +148,34 @@ fn groups_and_a_choice_decide_the_default_team() {
         by(&mut world, BOB, TeamCommand::Choose { user: "bob".into(), team: "nlp".into() })
             .is_err()
     );
+}
+
+#[test]
+fn a_personal_key_ends_when_its_group_is_not_confirmed_for_30_days() {
+    let mut world = lab();
+    let confirm = |world: &mut World| {
+        let (source, groups) = (GroupSource::Unix, names(["cameras"]));
+        by(world, OPERATOR, TeamCommand::Groups { user: "eve".into(), source, groups }).unwrap();
+    };
+    confirm(&mut world);
+    for (number, user) in (1..).zip([BOB, EVE]) {
+        world.principal = user;
+        let (name, hint, settings) = ("app".into(), "abcd".into(), Default::default());
+        let key =
+            Hosting::CreatePersonalKey { team: None, name, sha256: [number; 32], hint, settings };
+        world.apply(key.into());
+    }
+    let mut after = |days: u64| {
+        world.wait(days * 24 * HOUR_MS);
+        confirm(&mut world);
+        let state = |user| {
+            world.cluster.commerce().personal_keys(user).next().unwrap().state(world.now_ms)
+        };
+        ["bob", "eve"].map(state)
+    };
+    assert_eq!([after(29), after(29)], [[KeyState::Active; 2]; 2]);
+    // A late confirmation does not revive the key. Bob is a member by name.
+    assert_eq!(after(30), [KeyState::Active, KeyState::Revoked]);
 }
 
 #[test]

@@ -6,7 +6,7 @@ use std::{fs, path::Path};
 const CALLS: [&str; 5] = ["io::stdout", "io::stderr", "stdout()", "stderr()", "already_escaped("];
 
 /// The files that may use them, and why that is safe.
-const REVIEWED: [(&str, &str); 11] = [
+const REVIEWED: [(&str, &str); 12] = [
     ("clients/commands/src/demo/mod.rs", "it only tests for a terminal"),
     ("clients/commands/src/demo/screen.rs", "it shows only the demo's own cluster"),
     ("clients/commands/src/guard/flags.rs", "it only tests for a terminal"),

@@ -79,7 +79,9 @@ fn may_have_been_applied(status: &Status) -> bool {
 
 /// Whether the caller has no tenant, and may use hosted models only with personal keys.
 fn is_colleague(principal: &Principal) -> bool {
-    principal.member().is_some() && !principal.rights.contains(&Right::ReadMarket)
+    principal.is_limited()
+        && principal.tenant().is_none()
+        && !principal.rights.contains(&Right::ReadMarket)
 }
 
 /// The tenant name of a colleague's personal keys. Without any, it is a name that nothing has.

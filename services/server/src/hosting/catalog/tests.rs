@@ -10,7 +10,7 @@ use rowen_state::{
     },
     model::{FillerId, NodeId},
     scheduler::{
-        fillers::Serve,
+        fillers::{FillerSpec, Serve},
         nodes::{Allocation, Liveness, TaskPhase, Vouching},
     },
 };
@@ -322,6 +322,31 @@ fn applying_the_changes_gives_the_whole_catalog() {
         }
     }
     assert_eq!(seen.len(), 7, "the runs only had {seen:?}");
+}
+
+// For 0.6.0.
+#[test]
+fn a_released_gateway_learns_nothing_that_belongs_to_teams() {
+    let (mut world, shared) = (World::new("block b: n[1-2] x2", 0), Mutex::default());
+    world.deploy("sold", 1, 0);
+    world.deploy("own", 1, 1);
+    let mut spec = FillerSpec::clone(&world.view().fillers().values().last().unwrap().spec);
+    (*spec.serving.serve).as_mut().unwrap().teams = vec!["*".to_owned()].into();
+    world.apply(Command::DeployFiller(spec));
+    world.plan();
+    world.report(v1::TaskPhase::Ready, |_| true);
+    let (name, hint, settings) = ("app".into(), "abcd".into(), Default::default());
+    let key = Hosting::CreatePersonalKey { team: None, name, sha256: [1; 32], hint, settings };
+    let (at_ms, principal) = (world.now_ms, "user/ann".into());
+    let entry = Entry { at_ms, principal, request: None, command: key.into() };
+    world.core.apply_entry(world.core.cluster().applied() + 1, &entry);
+    let seen = [true, false].map(|knows_teams| {
+        let mut gateway = Gateway::new();
+        gateway.catalog.request.knows_teams = knows_teams;
+        let keys: usize = gateway.follow(&shared, &world).iter().map(|part| part.keys.len()).sum();
+        (gateway.models.len(), gateway.instances.len(), keys)
+    });
+    assert_eq!(seen, [(2, 2, 1), (1, 1, 0)]);
 }
 
 #[test]
