@@ -39,6 +39,8 @@ pub const GUARDED_RPCS: &[(&str, u32)] = include!(concat!(env!("OUT_DIR"), "/gua
 pub const AGENT_PROTOCOL: u32 = 1;
 /// The variable that contains the URL of a task's preemption notice.
 pub const NOTICE_URL: &str = "ROWEN_NOTICE_URL";
+/// The value of `Launch.container` for a container that an earlier step has named.
+pub const NAMED_CONTAINER: &str = "-";
 /// The path of the RPC that carries a session. It stays open for as long as a step runs, so it has its own limits.
 pub const ENTER_PATH: &str = "/rowen.v1.SessionService/Enter";
 /// Metadata of a refusal: the address of the leader.

@@ -332,6 +332,7 @@ impl Command {
         };
         let of_job = |spec: &JobSpec| match &*spec.control {
             control if *control.shares_logs => Some(Feature::SharedLogs),
+            control if *control.has_port => Some(Feature::JobPorts),
             control if *control.idle_start_ms > 0 => Some(Feature::IdleRules),
             _ => spec.team.as_ref().map(|_| Feature::Teams),
         };

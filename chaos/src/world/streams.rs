@@ -273,6 +273,7 @@ fn from_agent(message: ToLeader, machine: MachineAt, gpus: u32, node: String) ->
         ToLeader::Log { read, data, end, error } => {
             let (stream, data) = ("stdout".into(), data.into_bytes());
             agent_message::Kind::Log(v1::LogChunk {
+                unix_ms: Vec::new(),
                 read,
                 stream,
                 data,

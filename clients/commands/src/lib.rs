@@ -50,6 +50,7 @@ fn internal() -> Option<ExitCode> {
             Some(rowen_agent::shim::run(dir.as_ref()))
         }
         "shim-session" => Some(rowen_agent::shim::run_session(argv.next()?.to_str()?)),
+        "shim-container" => Some(rowen_agent::container::launcher::run()),
         "shim-pmix" => Some(rowen_agent::shim::run_pmix_server()),
         "probe-gpus" => Some(rowen_agent::discover::probe_main()),
         "demo-worker" => Some(demo::worker::run()),

@@ -18,21 +18,14 @@ use rowen_text::lookalike;
 use crate::{args::RowenArgs, empty, help};
 
 /// Flags of `sbatch` and `srun`, other common guesses, and how `rowen submit` says the same.
-const SLURM: [(&[&str], &str); 23] = [
+const SLURM: [(&[&str], &str); 22] = [
     (&["--time"], "to set a time limit, use -t 24:00:00 or --time-limit 24h"),
     (
         &["--gpu-model", "--gpu-type", "--model"],
         "to select a GPU model, use --set resources.gpu_model=H100",
     ),
-    (&["--mem", "--memory"], "to set the memory per worker, use --set resources.memory=64GiB"),
-    (
-        &["--mem-per-cpu", "--mem-per-gpu"],
-        "to set the memory per worker, use --set resources.memory=64GiB",
-    ),
-    (
-        &["--cpus", "--cpus-per-task", "-c"],
-        "to set the CPUs per worker, use --set resources.cpus=8",
-    ),
+    (&["--mem-per-cpu", "--mem-per-gpu"], "to set the memory per worker, use --memory 64GiB"),
+    (&["--cpus-per-task"], "to set the CPUs per worker, use --cpus 8"),
     (&["--job-name", "-J"], "to name the job, use --name"),
     (&["-N"], "to set the number of nodes, use -n 4 or --workers 4"),
     (

@@ -34,6 +34,7 @@ pub(super) fn control_from_proto(spec: &v1::JobSpec) -> Result<Control, FieldErr
         no_tolerance: (spec.no_tolerance && spec.tolerance_ms == 0).into(),
         failure_notice_ms: spec.failure_notice_ms.into(),
         idle_start_ms: spec.idle_start_ms.into(),
+        has_port: (spec.port && spec.roles.is_empty()).into(),
         shares_logs: spec.share_logs.into(),
         checkpoint_resets_restarts: spec.checkpoint_resets_restarts.into(),
         checkpoint_on_notice: spec.checkpoint_on_notice.into(),

@@ -142,8 +142,8 @@ impl Source {
     }
 
     /// Sets a variable of `env`, whose name may have dots.
-    pub fn set_env(&mut self, name: &str, value: &str) -> Result<(), FileError> {
-        self.set_at(&format!("env.{name}"), ["env", name].into_iter(), Value::from(value))
+    pub fn set_env(&mut self, name: &str, value: impl Into<Value>) -> Result<(), FileError> {
+        self.set_at(&format!("env.{name}"), ["env", name].into_iter(), value.into())
     }
 
     fn set_at<'a>(

@@ -102,6 +102,14 @@ pub fn brought() -> Brought {
     of(env::vars_os())
 }
 
+/// The names of the variables that define the active virtualenv, conda environment or module, if there is one.
+pub fn active_environment() -> impl Iterator<Item = String> {
+    let is_set = |name: &&str| env::var_os(name).is_some_and(|value| !value.is_empty());
+    let is_active = ["VIRTUAL_ENV", "CONDA_PREFIX", "LOADEDMODULES"].iter().any(is_set);
+    let names = ["PATH", "LD_LIBRARY_PATH", "PYTHONPATH", "VIRTUAL_ENV", "CONDA_PREFIX"];
+    names.into_iter().filter(move |name| is_active && is_set(name)).map(str::to_owned)
+}
+
 /// The variables that `export` selects, and a warning for each kind that cannot be exported.
 pub fn exported(export: &Export) -> (BTreeMap<String, String>, Vec<String>) {
     let Brought { mut variables, left_out } =

@@ -138,6 +138,9 @@ pub struct JobFile {
     /// Let everybody who can view the job read its logs. By default, only you and operators can.
     #[serde(default)]
     share_logs: bool,
+    /// Give each worker a free port in $ROWEN_PORT, for a server such as Jupyter. `rowen port-forward` finds it.
+    #[serde(default)]
+    port: bool,
     /// How long each attempt may leave its GPUs idle, for example to load data, before the queue's idle limits begin to
     /// count. The queue sets the maximum.
     idle_start: Option<Millis>,
@@ -319,6 +322,7 @@ impl JobFile {
             uses_default_failure_notice: self.failure_notice.is_none() && !has_own_notice,
             no_tolerance: self.tolerance.is_some_and(|tolerance| tolerance.0 == 0),
             share_logs: self.share_logs,
+            port: self.port,
             idle_start_ms: self.idle_start.map_or(0, |start| start.0),
             checkpoint_resets_restarts: self.checkpoint_resets_restarts,
             checkpoint_on_notice: self.checkpoint_on_notice,

@@ -52,7 +52,7 @@ pub use arguments::{
 };
 pub use control::{new_dependencies, signal_number, slurm_dependency};
 pub use document::{Source, plain_text, read_text};
-pub use environment::{Brought, brought, exported, variable};
+pub use environment::{Brought, active_environment, brought, exported, variable};
 pub use fabric::{bare_range_notes, read_fabric, read_inventory};
 pub use filler::FillerFile;
 pub use format::Format;

@@ -14,6 +14,7 @@ mod moment;
 mod names;
 mod options;
 mod policy;
+mod pyxis;
 mod size;
 mod table;
 #[cfg(test)]

@@ -197,6 +197,7 @@ impl JobView {
                     completed,
                     failed,
                     cancelled,
+                    failed_indexes: job.failed_indexes.clone(),
                 },
             ),
             task_of: job.task_of.map(|task| TaskOfView { array: task.array, index: task.index }),
@@ -231,6 +232,10 @@ pub struct TaskView {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "u64")]
     pub no_progress_ms: Option<u64>,
+    /// The worker's own port. Omitted if the job has not asked for one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "u32")]
+    pub port: Option<u32>,
 }
 
 /// A GPU whose clocks are reduced to protect the hardware.
@@ -258,6 +263,7 @@ impl TaskView {
                 .map(|one| ThrottledGpuView { gpu: one.gpu, reasons: one.reasons.clone() })
                 .collect(),
             no_progress_ms: task.no_progress_ms,
+            port: Some(task.port).filter(|port| *port > 0),
         }
     }
 }
@@ -319,6 +325,9 @@ pub struct ArrayView {
     pub failed: u32,
     /// Array tasks that were canceled.
     pub cancelled: u32,
+    /// The indexes of the first 1,000 failed array tasks. Omitted if there are none, and in lists of jobs.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub failed_indexes: Vec<u32>,
 }
 
 /// The position of an array task in its job array.

@@ -70,6 +70,9 @@ pub struct JobSpecView {
     /// How long each attempt may be idle before the queue's idle limits begin to count. Omitted if it is not set.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub idle_start_ms: Option<u64>,
+    /// Whether each worker has a port of its own. Omitted if not.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub port: bool,
     /// Whether the job saves a checkpoint on notice. Omitted if neither the job nor its queue has set it.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "bool")]
@@ -159,6 +162,7 @@ impl JobSpecView {
             checkpoint_resets_restarts,
             share_logs,
             idle_start_ms,
+            port,
             checkpoint_on_notice,
             cache,
             restarts,
@@ -236,6 +240,7 @@ impl JobSpecView {
             tolerance_ms: some(*tolerance_ms).or(no_tolerance.then_some(0)),
             share_logs: *share_logs,
             idle_start_ms: some(*idle_start_ms),
+            port: *port,
             checkpoint_resets_restarts: *checkpoint_resets_restarts,
             checkpoint_on_notice: *checkpoint_on_notice,
             cache: cache.clone(),

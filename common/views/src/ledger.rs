@@ -35,7 +35,7 @@ pub fn details(sums: &LedgerSums) -> [String; 7] {
     for (layer, gpu_ms, what) in [
         (3, sums.filler_changing_gpu_ms, "starting or stopping"),
         (4, sums.hourly_gpu_ms, "by the GPU-hour"),
-        (5, sums.held_gpu_ms, "held for a job, reservation or lease"),
+        (5, sums.held_gpu_ms, "held for upcoming work"),
     ] {
         if gpu_ms > 0 {
             details[layer] = format!("{} of it {what}", percent(gpu_ms, all[layer]));

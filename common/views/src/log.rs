@@ -21,6 +21,10 @@ pub struct LogLineView {
     pub stream: String,
     /// The line without its line ending. Invalid UTF-8 is replaced by U+FFFD.
     pub text: String,
+    /// When the node read the line. Omitted if that was not recorded.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "u64")]
+    pub unix_ms: Option<u64>,
     /// The part of the log that was truncated here. Present only in a truncation marker.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "LogGapView")]
@@ -45,6 +49,7 @@ impl LogLineView {
             node: line.node.clone(),
             stream,
             text,
+            unix_ms: some(line.unix_ms),
             gone,
         }
     }

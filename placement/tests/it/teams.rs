@@ -168,9 +168,8 @@ fn a_personal_key_ends_when_its_group_is_not_confirmed_for_30_days() {
     let mut after = |days: u64| {
         world.wait(days * 24 * HOUR_MS);
         confirm(&mut world);
-        let state = |user| {
-            world.cluster.commerce().personal_keys(user).next().unwrap().state(world.now_ms)
-        };
+        let state =
+            |user| world.cluster.commerce().personal_keys(user).next().unwrap().state(world.now_ms);
         ["bob", "eve"].map(state)
     };
     assert_eq!([after(29), after(29)], [[KeyState::Active; 2]; 2]);

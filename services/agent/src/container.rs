@@ -3,10 +3,14 @@
 //! The operator selects the runtime: either a definition from `deploy/containers` or a custom file in the same format.
 //! This module does not run commands or inspect images.
 
+pub(crate) mod import;
+pub mod launcher;
+mod program;
+pub(crate) mod pyxis;
 mod syntax;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fs,
     path::{Path, PathBuf},
 };
@@ -61,8 +65,11 @@ pub struct Container {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub outer: Env,
     /// Whether the process runs in a terminal, which only a session can provide.
-    #[serde(skip)]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_terminal: bool,
+    /// The options of Slurm's commands. See the module `pyxis`.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub options: BTreeSet<String>,
 }
 
 impl Runtime {
@@ -91,6 +98,9 @@ impl Runtime {
     /// the exit code and the start of the last line of `err`, which is the standard error.
     pub(crate) fn refusal(&self, code: i32, err: &str) -> Option<String> {
         let last = err.trim_end().lines().next_back()?;
+        if let Some(why) = last.strip_prefix(launcher::ERROR) {
+            return Some(why.trim().to_owned());
+        }
         let mut marks =
             self.lines.iter().filter_map(|line| line.strip_prefix('!')?.trim().split_once(' '));
         let fits = |(codes, mark): (&str, &str)| {
@@ -110,22 +120,30 @@ pub(crate) fn choose(
     if task.container.is_empty() {
         return None;
     }
-    let mut container = template.clone().with_image(&task.container, processes);
-    let own = task.env.iter().filter(|(name, _)| OF_IMAGE.contains(&name.as_str()));
+    let options = task.slurm.get("container-options").map_or("", String::as_str);
+    let options = options.split_whitespace().map(str::to_owned).collect();
+    let mut container = Container { options, ..template.clone() };
+    let kept = processes.iter().take(1).flatten();
+    let kept = kept.filter(|(name, _)| container.values("env").any(|own| own == *name));
+    let own = kept.chain(&task.env).filter(|(name, _)| OF_IMAGE.contains(&name.as_str()));
     container.own = own.map(|(name, value)| (name.clone(), value.clone())).collect();
+    let mut container = container.with_image(&task.container, processes);
     container.mount(task.slurm.get("container-mounts").map_or("", String::as_str));
     container.dir = task.slurm.get("container-workdir").cloned().unwrap_or_default();
     Some(container)
 }
 
 /// The host resources of a task. Each path is the same in the container as on the node.
-pub(crate) struct Place<'a> {
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Place {
     /// The working directory.
-    pub(crate) dir: &'a Path,
+    pub(crate) dir: PathBuf,
     /// The node's directories to mount.
     pub(crate) folders: Vec<PathBuf>,
     /// A script that changes to the directory in its first argument, and runs the remaining arguments.
     pub(crate) enter: PathBuf,
+    /// enroot's configuration for the defaults of Pyxis.
+    pub(crate) config: PathBuf,
     /// The task's home directory, if it exists.
     pub(crate) home: Option<PathBuf>,
     /// The node's directories of network device files.
@@ -193,7 +211,7 @@ impl Container {
         &self,
         command: &[String],
         env: &Env,
-        place: &Place<'_>,
+        place: &Place,
     ) -> Result<(Vec<String>, Env), String> {
         let runtime = self.runtime.as_ref().ok_or_else(|| {
             "container: this node has no container runtime; start its agent with \
@@ -209,15 +227,23 @@ impl Container {
         if let Some(mount) = self.mounts.iter().find(|mount| !mount.starts_with(['/', '.'])) {
             return Err(format!("container: cannot mount {mount}; the source must be a path"));
         }
-        if runtime.name == "enroot" && self.image.starts_with("docker://") {
+        if runtime.name == "enroot" && self.image.starts_with("docker://") && !self.has("pyxis") {
             return Err(
                 "container: enroot cannot start an image from a registry; convert it with \
-                        `enroot import`, and use the path of the .sqsh file"
+                        `enroot import`, and use the path of the .sqsh file, or use --container-image with srun or sbatch"
                     .to_owned(),
             );
         }
         let (mut words, mut outer) = (Vec::new(), env.clone());
+        if self.has_pyxis_defaults() {
+            let names = passed(env).map(|(name, _)| name.as_str()).filter(|name| self.yields(name));
+            outer.insert(pyxis::YIELDING.to_owned(), names.collect::<Vec<_>>().join(" "));
+        }
         for line in runtime.lines.iter().filter(|line| !line.starts_with('!')) {
+            let (condition, line) = syntax::condition(line);
+            if condition.is_some_and(|(option, is_wanted)| self.has(option) != is_wanted) {
+                continue;
+            }
             for place in self.repeated(line, env, place) {
                 for word in line.split_whitespace() {
                     if word == "{command}" {
@@ -237,11 +263,16 @@ impl Container {
     }
 
     /// The placeholder values for each repetition of a line, for example for each variable, directory or GPU.
-    fn repeated(&self, line: &str, env: &Env, place: &Place<'_>) -> Vec<BTreeMap<&str, String>> {
+    fn repeated(&self, line: &str, env: &Env, place: &Place) -> Vec<BTreeMap<&str, String>> {
         let gpus = if self.gpus.is_empty() { "void".to_owned() } else { self.gpus.join(",") };
+        let dir = match self.dir.is_empty() && self.has_pyxis_defaults() {
+            true => String::new(),
+            false => place.dir.join(&self.dir).components().as_path().display().to_string(),
+        };
         let once = BTreeMap::from([
             ("image", self.image.clone()),
-            ("dir", place.dir.join(&self.dir).components().as_path().display().to_string()),
+            ("dir", dir),
+            ("config", place.config.display().to_string()),
             ("enter", place.enter.display().to_string()),
             ("gpus", gpus),
             ("terminal", self.has_terminal.to_string()),
@@ -256,8 +287,7 @@ impl Container {
                 let variable = if is_own { format!("{name}={value}") } else { name.clone() };
                 with(vec![("variable", variable), ("name", name.clone()), ("value", value.clone())])
             };
-            let others =
-                env.iter().filter(|(name, _)| is_name(name) && !OF_IMAGE.contains(&name.as_str()));
+            let others = passed(env).filter(|(name, _)| !self.yields(name));
             let all = others.map(|(name, value)| (name, value, false));
             return all
                 .chain(self.own.iter().map(|(name, value)| (name, value, true)))
@@ -302,6 +332,11 @@ impl Container {
         }
         vec![once]
     }
+}
+
+/// The variables that reach the container through the runtime's environment.
+fn passed(env: &Env) -> impl Iterator<Item = (&String, &String)> {
+    env.iter().filter(|(name, _)| is_name(name) && !OF_IMAGE.contains(&name.as_str()))
 }
 
 fn target(mount: &str) -> &Path {

@@ -8,7 +8,7 @@ mod hosts;
 mod step;
 mod values;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 pub use rowen_api::NOTICE_URL;
 use rowen_api::v1::{DesiredTask, Owner, OwnerKind, Rendezvous};
@@ -121,6 +121,12 @@ pub fn build(
     }
     fencing(&mut env, task, node, dir);
     env
+}
+
+/// See [`Spec::active_environment`]. A job that sets its own `PATH` does not depend on it.
+pub(crate) fn active_environment(task: &DesiredTask, node: &Node<'_>) -> Option<PathBuf> {
+    let dir = node.brought.get("VIRTUAL_ENV").or(node.brought.get("CONDA_PREFIX"))?;
+    (task.slurm.is_empty() && !task.env.contains_key("PATH")).then(|| dir.into())
 }
 
 /// Tells the processes of `spec` which adapters are closest to their GPUs.

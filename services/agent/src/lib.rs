@@ -93,6 +93,8 @@ pub struct Config {
     pub addr: String,
     /// The UDP port on which the agent answers other agents. Defaults to a free port, which the agent then keeps.
     pub witness_port: Option<u16>,
+    /// The first and the last port that tasks receive. By default, they are from 20000 up to the ephemeral ports.
+    pub task_ports: Option<(u16, u16)>,
     /// Simulate GPUs instead of discovering them.
     pub simulate: Option<Simulate>,
     /// The executable to run as `<shim> shim <task dir>` and `<shim> probe-gpus`.

@@ -1,9 +1,11 @@
 //! Serves the leader's log requests, including those for tasks that are still writing.
 //!
-//! This module locates a task's logs. [`reader`] reads each log, and [`upload`] sends the output.
+//! This module locates a task's logs. [`reader`] reads each log, [`merge`] orders their lines, and [`upload`] sends the output.
 
 pub(crate) mod copies;
+mod merge;
 pub(crate) mod reader;
+pub(crate) mod times;
 pub(crate) mod upload;
 
 use std::{
@@ -23,10 +25,7 @@ use tokio::sync::mpsc;
 
 use crate::{
     json_file,
-    logs::{
-        reader::{Log, Part},
-        upload::Way,
-    },
+    logs::{merge::Source, reader::Log, upload::Way},
     session_dir,
     spec::{self, Spec},
     tasks::task_dir,
@@ -123,26 +122,20 @@ fn read(
         )));
         return;
     }
-    let mut logs: Vec<Log> = Vec::new();
+    let mut logs: Vec<Source> = Vec::new();
     while wanted() {
         // Check this before reading, so that all output from before the task's exit is read.
         let ended =
             task_dir::end_of(&dir).is_some() || (dir != task && task_dir::end_of(&task).is_some());
         add_new(&mut logs, &dir, request);
         let mut any = false;
-        for log in &mut logs {
-            while let Some(part) = log.next(ended || !request.follow) {
-                any = true;
-                let (data, gap) = match part {
-                    Part::Text(data) => (data, None),
-                    Part::Gap(gap) if request.gaps => (Vec::new(), Some(gap)),
-                    Part::Gap(_) => continue,
-                };
-                let (read, stream) = (request.read, log.stream.clone());
-                if !send(LogChunk { read, stream, data, gap, ..LogChunk::default() }) {
-                    return;
-                }
+        for chunk in merge::round(&mut logs, request, ended || !request.follow) {
+            any = true;
+            if !send(chunk) {
+                return;
             }
+        }
+        for Source { log, .. } in &mut logs {
             let grows = request.pieces && request.follow && !ended;
             if let Some(data) = grows.then(|| log.piece()).flatten() {
                 any = true;
@@ -183,7 +176,7 @@ fn find(tasks: &Path, request: &ReadLog) -> Option<PathBuf> {
 }
 
 /// Opens the requested logs that are not in `logs` yet. A task has either one `stdout.log`, or one per process.
-fn add_new(logs: &mut Vec<Log>, dir: &Path, request: &ReadLog) {
+fn add_new(logs: &mut Vec<Source>, dir: &Path, request: &ReadLog) {
     let mut names: Vec<String> = Vec::new();
     for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
         let name = entry.file_name().to_string_lossy().into_owned();
@@ -193,9 +186,9 @@ fn add_new(logs: &mut Vec<Log>, dir: &Path, request: &ReadLog) {
     for stream in names {
         let kind = stream.split('.').next().unwrap_or_default();
         let asked = request.stream.is_empty() || request.stream == kind || request.stream == stream;
-        let known = logs.iter().any(|log| log.stream == stream);
+        let known = logs.iter().any(|source| source.log.stream == stream);
         if asked && !known && ["stdout", "stderr"].contains(&kind) {
-            logs.extend(Log::open(dir, stream, request.tail_lines).ok());
+            logs.extend(Log::open(dir, stream, request.tail_lines).map(Source::new));
         }
     }
 }

@@ -181,6 +181,12 @@ pub struct Spec {
     /// Whether only the main process receives SIGTERM.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub signals_main_only: bool,
+    /// The ports that the operator allows for tasks, unless the default applies.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub port_range: Option<(u16, u16)>,
+    /// The directory of the virtualenv or conda environment that was active at submission. Slurm's jobs have none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub active_environment: Option<PathBuf>,
     /// Set if the task holds its resources for Kubernetes pods instead of running the command.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pod_slot: Option<crate::pods::Slot>,
@@ -254,6 +260,8 @@ impl Spec {
             log_keep: 0,
             role: Role::Command,
             signals_main_only: false,
+            port_range: None,
+            active_environment: None,
             pod_slot: None,
             tolerance_ms: 0,
             guest_agent: None,
@@ -429,6 +437,8 @@ mod tests {
             ProbeSpec { path: "/health".into(), port: 0, period_ms: 1_000, ..ProbeSpec::default() };
         let first = Spec {
             signals_main_only: false,
+            port_range: None,
+            active_environment: None,
             pod_slot: None,
             tolerance_ms: 0,
             guest_agent: None,

@@ -49,6 +49,7 @@ pub(crate) use self::{
     found::{Found, find},
     shims::{Stops, at_socket},
 };
+use crate::container::launcher;
 use crate::{
     Config,
     agent_dir::AgentDir,
@@ -187,17 +188,18 @@ impl Tasks {
     ) -> anyhow::Result<Self> {
         let mut living = found.iter().filter(|found| found.task.lives());
         let known_url = living.find_map(|found| notice_url(&found.spec));
-        let notices = Notices::start(known_url)
-            .context("cannot listen on the loopback interface to serve preemption notices")?;
-        let ports = Ports::reserve(&config.addr, gpus.len(), port_seed(&config.node));
+        let ports =
+            Ports::reserve(&config.addr, config.task_ports, gpus.len(), port_seed(&config.node));
         let turns = config.turns.as_deref().map(turns::Turns::open).transpose();
         let mut cgroups = cgroups(&config, &dir);
         let mut cache = Cache::open(&dir.path, &dir.tasks, &dir.boot_id, config.cache_bytes)
             .context("dir: cannot read the cache directory")?;
+        let notices = Notices::start(known_url, cache.clone())
+            .context("cannot listen on the loopback interface to serve preemption notices")?;
         let mut tasks = Tasks {
             binder: Binder::new(&config, gpus, &mut cgroups),
             turns: turns.context("turns: cannot open the directory")?,
-            ports: ports.context("addr: cannot reserve ports")?,
+            ports: ports.context("cannot reserve ports for tasks")?,
             inherited: user::inherited_env(),
             name_resolves: look_up_name(&config),
             warm: warm::Warm::open(&config, &mut cache, &dir.path)?,
@@ -279,6 +281,7 @@ impl Tasks {
             }
             self.meters.end(key, clock::boottime_ms());
             cache::release(&found.dir);
+            launcher::remove_all(&found.dir);
             if !found.acked {
                 handle.recorded_end_ms = result::ended_ms(&found.dir);
                 handle.sync_at_ms = is_this_boot.then_some(0);
@@ -429,6 +432,7 @@ impl Tasks {
         (handle.stops, handle.prober) = (None, None);
         handle.sync_at_ms = Some(clock::boottime_ms() + result::SYNC_AFTER_MS);
         let dir = handle.dir.clone();
+        launcher::remove_all(&dir);
         self.writer.write(&handle.dir, move || cache::release(&dir));
         handle.ports.drain(..).for_each(|port| self.ports.take_back(port));
     }

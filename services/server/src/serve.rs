@@ -166,6 +166,7 @@ fn spawn_loops(server: &Arc<Server>, reporter: HealthReporter) -> JoinSet<()> {
         overview::sample(server.overviews.clone(), server.log.clone(), server.questions.clone())
             .boxed(),
         unkillable::run(server.leader.clone()).boxed(),
+        crate::services::job::last_lines::keep(server.clone()).boxed(),
         idle::enforce(server.leader.clone()).boxed(),
         hourly_backups::run(server.backups.clone()).boxed(),
     ];

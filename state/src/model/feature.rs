@@ -96,6 +96,8 @@ features! {
             IdleRules,
             /// The archive lists finished jobs by the day of their end and by their user.
             HistoryIndex,
+            /// A job can ask for a port of its own.
+            JobPorts,
             /// A filler can serve teams without a price, and their members can have personal API keys.
             TeamModels,
         }

@@ -446,6 +446,7 @@ async fn logs_are_read_from_the_end_and_followed() {
             stream,
             follow,
             tail_lines,
+            since_unix_ms: 0,
             pieces: false,
             gaps: false,
             tenant: String::new(),

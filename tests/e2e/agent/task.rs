@@ -61,6 +61,8 @@ fn start_with(
         addresses: String::new(),
         role: Default::default(),
         signals_main_only: false,
+        port_range: None,
+        active_environment: None,
         tolerance_ms: 0,
         guest_agent: None,
         boot_id: String::new(),

@@ -10,6 +10,7 @@ mod curl;
 mod cut;
 mod escapes;
 mod export;
+mod failures;
 mod floor;
 mod forget;
 mod freeze;

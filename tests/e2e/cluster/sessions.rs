@@ -6,7 +6,6 @@ use std::{
     io::{self, Read as _, Write as _},
     net::{TcpListener, TcpStream},
     os::unix::fs::{PermissionsExt as _, symlink},
-    thread,
 };
 
 use nix::{
@@ -267,23 +266,30 @@ fn files_and_connections_pass_unchanged() {
             && fs::read(here.join("back")).unwrap() == data
     );
 
-    // The server answers only after the client has closed its half of the connection.
-    let server = TcpListener::bind("127.0.0.1:0").unwrap();
-    let mut forwarder = Client::start(
-        &group,
-        &["port-forward", "j", &format!(":{}", server.local_addr().unwrap().port())],
-    );
-    let echo = thread::spawn(move || {
-        let (mut socket, mut all) = (server.accept().unwrap().0, Vec::new());
-        socket.read_to_end(&mut all).unwrap();
-        socket.write_all(&all).unwrap();
-        drop(socket);
-        // On the second connection, the server closes its half first.
-        let mut socket = server.accept().unwrap().0;
-        socket.shutdown(std::net::Shutdown::Write).unwrap();
-        io::copy(&mut socket, &mut io::sink()).unwrap()
-    });
-    let addr = forwarder.line().split(' ').nth(1).unwrap().to_owned();
+    let stranger = TcpListener::bind("127.0.0.1:0").unwrap();
+    stranger.set_nonblocking(true).unwrap();
+    let port = format!(":{}", stranger.local_addr().unwrap().port());
+    let mut forwarder = Client::start(&group, &["port-forward", "j", &port]);
+    let mut socket = TcpStream::connect(forwarder.line().split(' ').nth(1).unwrap()).unwrap();
+    assert_eq!(socket.read(&mut [0]).unwrap(), 0);
+    stranger.accept().expect_err("a program outside the job was reached");
+    assert!(group.refused(1, &["port-forward", "j"]).contains("submit with --port"));
+    group.ok(&["cancel", &job]);
+    assert_eq!(forwarder.code(), 0);
+
+    // The server answers only after the client has closed its half of the connection. The second time, it closes first.
+    let server = "import os, socket
+server = socket.create_server(('127.0.0.1', int(os.environ['ROWEN_PORT'])))
+print('listening', flush=True)
+with server.accept()[0] as one: one.sendall(one.makefile('rb').read())
+one = server.accept()[0]
+one.shutdown(socket.SHUT_WR)
+print(len(one.makefile('rb').read()))";
+    let job = group.submit(&["--port", "--", "python3", "-c", server]);
+    group.wait_state(&job, "running");
+    wait("the server", 20, || group.ok(&["logs", &job]).contains("listening").then_some(()));
+    let mut forwarder = Client::start(&group, &["port-forward", &job]);
+    let addr = forwarder.line().split('/').nth(2).unwrap().to_owned();
     let mut socket = TcpStream::connect(&addr).unwrap();
     socket.write_all(&data).unwrap();
     socket.shutdown(std::net::Shutdown::Write).unwrap();
@@ -294,9 +300,8 @@ fn files_and_connections_pass_unchanged() {
     assert_eq!(socket.read(&mut [0]).unwrap(), 0);
     socket.write_all(&data).unwrap();
     drop(socket);
-    assert_eq!(echo.join().unwrap(), data.len() as u64);
-    group.ok(&["cancel", &job]);
     assert_eq!(forwarder.code(), 0);
+    assert!(group.ok(&["logs", &job]).contains(&data.len().to_string()));
 }
 
 #[test]

@@ -9,9 +9,9 @@ use super::{
 };
 use crate::moment;
 
-pub(crate) fn jobs(idle: &IdleJobs, colour: bool) -> Printable {
+pub(crate) fn jobs(idle: &IdleJobs, period_ms: u64, colour: bool) -> Printable {
     if idle.jobs.is_empty() {
-        return "No job has idle GPUs.".into();
+        return format!("No job has had idle GPUs for {}.", words::span(period_ms)).into();
     }
     let row = |job: &IdleJob| {
         vec![

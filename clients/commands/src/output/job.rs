@@ -2,6 +2,7 @@
 
 use rowen_spec::duration_text;
 use rowen_terminal::Printable;
+use rowen_views::LogLineView;
 use rowen_views::{JobEventView, JobSpecView, JobView, TaskView};
 
 use super::job_control::{USAGE_HEADER, control_pairs, usage_cells};
@@ -126,6 +127,7 @@ pub(crate) fn show(job: &JobView, now_ms: u64, colour: bool) -> Printable {
     };
     let mut pairs = vec![
         ("Reason", job.reason.clone().unwrap_or_default()),
+        ("Failed tasks", failed_tasks(job)),
         ("Kind", spec.kind.clone()),
         ("Gang", gang(spec)),
         ("Nodes", words::host_list(&job.nodes)),
@@ -185,6 +187,7 @@ pub(crate) fn show(job: &JobView, now_ms: u64, colour: bool) -> Printable {
                 (limit, false) => format!("up to {limit}"),
             },
         ),
+        ("Port", job.tasks.first().and_then(|task| task.port).iter().map(u32::to_string).collect()),
         ("Idle start", optional(spec.idle_start_ms)),
         ("Logs", if spec.share_logs { "shared".into() } else { String::new() }),
         ("Attempt", attempts),
@@ -202,7 +205,7 @@ pub(crate) fn show(job: &JobView, now_ms: u64, colour: bool) -> Printable {
     ];
     pairs.extend(job.cache_warnings.iter().map(|warning| ("Warning", warning.clone())));
     pairs.extend(super::progress::pairs(job));
-    pairs.splice(2..2, spec.control.iter().flat_map(control_pairs));
+    pairs.splice(3..3, spec.control.iter().flat_map(control_pairs));
     let pairs = with_state(state_line(job, now_ms, colour), pairs);
     let steps = steps::table([(label(job), job)].into_iter(), now_ms, colour);
     let goodput = goodput::of_job(job.goodput.as_ref(), colour);
@@ -215,6 +218,29 @@ pub(crate) fn show(job: &JobView, now_ms: u64, colour: bool) -> Printable {
         steps,
         story(job),
     ])
+}
+
+fn failed_tasks(job: &JobView) -> String {
+    let Some(array) = job.array.as_ref().filter(|array| !array.failed_indexes.is_empty()) else {
+        return String::new();
+    };
+    let indexes = words::ordinals(&array.failed_indexes);
+    match array.failed - array.failed_indexes.len() as u32 {
+        0 => indexes,
+        more => format!("{indexes} and {more} more"),
+    }
+}
+
+/// Appends the last lines of the worker that has failed the job.
+pub(crate) fn with_last_lines(page: Printable, job: &JobView, lines: &[LogLineView]) -> Printable {
+    let Some(LogLineView { rank, node, replica, .. }) = lines.first() else { return page };
+    let part = match job.array.is_some() || !job.replicas.is_empty() {
+        true => format!("{}_{replica}", label(job)),
+        false => label(job),
+    };
+    let title = format!("Last lines of worker {rank} on {node}, from `rowen logs {part}`:");
+    let lines = lines.iter().map(|line| format!("  {}", line.text));
+    paragraphs([page, Printable::lines([title].into_iter().chain(lines))])
 }
 
 /// Appends the steps of finished jobs to their list.

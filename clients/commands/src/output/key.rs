@@ -23,7 +23,7 @@ pub(crate) fn created(key: &ApiKey) -> Printable {
         ),
         format!(
             "Models: {}. Sites: {}. Rate limits: {}. Budget: {}.",
-            names(&key.models),
+            models(key),
             names(&key.sites),
             limits(key),
             budget(key).as_deref().unwrap_or("none")
@@ -35,7 +35,19 @@ pub(crate) fn created(key: &ApiKey) -> Printable {
 }
 
 fn limits(key: &ApiKey) -> String {
-    Some(rates(key.limits)).filter(|text| !text.is_empty()).unwrap_or_else(|| "none".to_owned())
+    match (rates(key.limits), key.team.as_str()) {
+        (own, "") if own.is_empty() => "none".to_owned(),
+        (own, "") => own,
+        (own, team) if own.is_empty() => format!("those of team {team} and its parents"),
+        (own, team) => format!("{own}, and those of team {team} and its parents"),
+    }
+}
+
+fn models(key: &ApiKey) -> String {
+    match key.models.is_empty() && !key.team.is_empty() {
+        true => format!("those of team {}", key.team),
+        false => names(&key.models),
+    }
 }
 
 fn budget(key: &ApiKey) -> Option<String> {
@@ -105,7 +117,7 @@ pub(crate) fn show(key: &ApiKey, colour: bool) -> Printable {
         ("Team", key.team.clone()),
         ("Member", key.member.clone()),
         ("Secret", format!("…{}", key.hint)),
-        ("Models", names(&key.models)),
+        ("Models", models(key)),
         ("Sites", names(&key.sites)),
         ("Options", words::key_options(key)),
         ("Limits", limits(key)),

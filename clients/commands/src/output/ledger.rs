@@ -73,7 +73,7 @@ fn rows(all: &[LedgerRow], Style { wide, colour }: Style) -> Printable {
             "IDLE",
             "DOWN",
             "TOKENS",
-            "COST",
+            "LOST HOURS",
         ][..],
         false => &["GPU-HOURS", "WASTED", "TOKENS"],
     });

@@ -110,6 +110,11 @@ pub(crate) struct AgentArgs {
     /// The runtime runs tasks that specify an image. See docs/reference/nodes.md for the file format.
     #[arg(long, value_name = "NAME|FILE")]
     container_runtime: Option<String>,
+    /// TCP ports that tasks receive, for example 20000-21999 [default: from 20000 up to the ephemeral ports]
+    ///
+    /// These are MASTER_PORT, ROWEN_PORT and the SSH ports of leases. A node with eight GPUs needs about 1,400.
+    #[arg(long, value_name = "FIRST-LAST", env = "ROWEN_AGENT_TASK_PORTS", value_parser = port_range)]
+    task_ports: Option<(u16, u16)>,
     /// Do not run tasks in cgroups.
     #[arg(long)]
     no_cgroup: bool,
@@ -179,6 +184,13 @@ pub(crate) struct AgentArgs {
     no_peers: bool,
 }
 
+fn port_range(text: &str) -> Result<(u16, u16), String> {
+    let ends =
+        text.split_once('-').and_then(|(first, last)| first.parse().ok().zip(last.parse().ok()));
+    ends.filter(|(first, last)| (1_024..*last).contains(first))
+        .ok_or_else(|| "expected FIRST-LAST, with ports from 1024 to 65535".into())
+}
+
 /// Runs the agent.
 pub(super) fn run(args: AgentArgs, tls: Option<&Path>) -> Outcome {
     let (token, visit, node) = (args.token.clone(), args.visit.clone(), args.node.clone());
@@ -246,6 +258,7 @@ fn config(args: AgentArgs) -> anyhow::Result<Config> {
         xids: args.xids,
         links: sysfs.map(|sysfs| Links { sysfs, ports: args.ib_ports }),
         container_runtime,
+        task_ports: args.task_ports,
         shim,
         cgroup,
         cpusets: args.cpusets,

@@ -28,6 +28,9 @@ pub(crate) struct ExecArgs {
     /// Run the command on every worker, and start each line of output with the worker's rank.
     #[arg(short = 'a', long, conflicts_with_all = ["rank", "pty"])]
     all: bool,
+    /// Run the command in the container that a step has created with `srun --container-name`.
+    #[arg(long, value_name = "NAME")]
+    container_name: Option<String>,
     #[command(flatten)]
     program: ProgramArgs,
 }
@@ -74,7 +77,13 @@ impl ProgramArgs {
 /// `exec`.
 pub(super) async fn exec(session: &mut Session, args: ExecArgs) -> Outcome {
     let ranks = if args.all { Vec::new() } else { vec![args.worker.rank] };
-    let request = Request::exec(&args.worker.job, ranks, args.program.launch()?, "");
+    let mut launch = args.program.launch()?;
+    if let Some(name) = args.container_name {
+        rowen_api::NAMED_CONTAINER.clone_into(&mut launch.container);
+        launch.container_options = vec!["pyxis".to_owned(), format!("name={name}")];
+        launch.container_options.extend(launch.env.keys().map(|name| format!("env={name}")));
+    }
+    let request = Request::exec(&args.worker.job, ranks, launch, "");
     attach(session, request, args.program.stdio(args.all)).await
 }
 

@@ -16,7 +16,6 @@ use rowen_views::{FillerChangedView, FillerListView, FillerSpecView, FillerView}
 
 use super::endpoints::{self, EndpointsArgs};
 use super::file::{FileArgs, ValidateArgs, check_each};
-use super::log_sink::Sink;
 use super::logs::{self, Log, LogPart};
 use super::schema;
 use super::session::{Session, WatchArgs, client};
@@ -285,7 +284,7 @@ async fn show(session: &mut Session, name: String) -> Outcome {
 }
 
 async fn read_logs(session: &mut Session, args: InstanceLogsArgs) -> Outcome {
-    let sink = Sink::new(session.out, args.instance.is_none());
+    let sink = args.part.sink(session, args.instance.is_none());
     let request = ReadInstanceLogsRequest {
         name: args.name,
         instance: args.instance.unwrap_or(0),
@@ -295,6 +294,7 @@ async fn read_logs(session: &mut Session, args: InstanceLogsArgs) -> Outcome {
         pieces: sink.takes_pieces(),
         gaps: true,
         worker: args.worker,
+        since_unix_ms: args.part.since.unwrap_or(0),
     };
     logs::read(session, Log::Filler(request), sink).await
 }

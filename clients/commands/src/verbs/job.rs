@@ -4,6 +4,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use rowen_api::v1::JobState;
 use rowen_api::v1::{
     GetJobRequest, Job, ListEndedJobsRequest, ListJobsRequest, ListJobsResponse, WhyJobRequest,
     change_jobs_request::Change,
@@ -11,6 +12,7 @@ use rowen_api::v1::{
 use rowen_client::{CallError, Client, now_ms};
 use rowen_spec::Kind;
 use rowen_terminal::{Exact, export, note};
+use rowen_views::LogLineView;
 use rowen_views::{JobListView, JobView, WhyView};
 
 use super::action::Action;
@@ -33,6 +35,8 @@ use crate::output::plan;
 
 /// Only the leader knows what running tasks use. `job show` does without that if no leader answers in this time.
 const LEADER_LIMIT: Duration = Duration::from_millis(500);
+/// How long `job show` waits for the last lines of a failed job.
+const LAST_LINES_LIMIT: Duration = Duration::from_secs(3);
 /// A list waits longer for the leader, because it may be long.
 const LEADER_LIST_LIMIT: Duration = Duration::from_secs(5);
 
@@ -293,8 +297,26 @@ pub(super) async fn show(session: &mut Session, args: JobIdArgs) -> Outcome {
     {
         job = measured;
     }
-    let view = JobView::new(&job);
-    session.print(&view, |view| job::show(view, now_ms(), session.out.colour))
+    let mut lines = Vec::new();
+    let has_failed = job.state() == JobState::Failed || !job.failed_indexes.is_empty();
+    if has_failed && !job.denies_logs {
+        let read = super::logs::last_lines(&mut session.client, job.label());
+        lines = tokio::time::timeout(LAST_LINES_LIMIT, read).await.unwrap_or_default();
+    }
+    let last_lines = lines.iter().map(LogLineView::new).collect();
+    let shown = Shown { job: JobView::new(&job), last_lines };
+    session.print(&shown, |Shown { job, last_lines }| {
+        job::with_last_lines(job::show(job, now_ms(), session.out.colour), job, last_lines)
+    })
+}
+
+/// The output of `job show`.
+#[derive(serde::Serialize)]
+struct Shown {
+    #[serde(flatten)]
+    job: JobView,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    last_lines: Vec<LogLineView>,
 }
 
 /// `job replicas`.

@@ -20,6 +20,9 @@ const QUEUE: usize = 4;
 pub(super) struct Sink {
     out: Output,
     prefix: bool,
+    shows_times: bool,
+    /// Whether a line without a time deserves a warning.
+    expects_times: bool,
     /// What was not given to the printer yet.
     held: Vec<Text>,
     bytes: usize,
@@ -44,12 +47,18 @@ impl Sink {
     pub(super) fn new(out: Output, prefix: bool) -> Sink {
         let (queue, orders) = mpsc::channel(QUEUE);
         let printer = Some(std::thread::spawn(move || print(orders)));
-        Sink { out, prefix, held: Vec::new(), bytes: 0, queue, printer }
+        let (shows_times, expects_times) = (false, false);
+        Sink { out, prefix, shows_times, expects_times, held: Vec::new(), bytes: 0, queue, printer }
+    }
+
+    /// Sets whether lines start with their times, and whether they are selected by them.
+    pub(super) fn timed(self, shows_times: bool, is_selected: bool) -> Sink {
+        Sink { shows_times, expects_times: shows_times || is_selected, ..self }
     }
 
     /// Whether lines may come piece by piece. Those of several tasks would run into each other.
     pub(super) fn takes_pieces(&self) -> bool {
-        self.out.is_text() && !self.prefix
+        self.out.is_text() && !self.prefix && !self.expects_times
     }
 
     /// Waits until there is room for one more line. An error says why nothing can be printed any more.
@@ -96,10 +105,18 @@ impl Sink {
 
     /// Prints a line.
     pub(super) fn line(&mut self, line: &LogLine) -> anyhow::Result<()> {
+        if line.unix_ms == 0 && std::mem::take(&mut self.expects_times) {
+            self.note(
+                "rowen: warning: an older agent wrote this log without times, so all of it follows",
+            );
+        }
         if !self.out.is_text() {
             return self.json(line);
         }
         let mut bytes = Vec::with_capacity(line.text.len() + 12);
+        if self.shows_times && line.unix_ms > 0 {
+            write!(bytes, "{:.3} ", rowen_views::words::time(line.unix_ms))?;
+        }
         if self.prefix {
             let faint = if self.out.colour {
                 anstyle::Style::new().dimmed()

@@ -10,6 +10,7 @@ use rowen_api::v1::{
     GetJobRequest, JobSpec, JobState, LogGap, LogLine, ReadInstanceLogsRequest, ReadLogsRequest,
     RoleSpec,
 };
+use rowen_client::now_ms;
 use rowen_client::{CallError, Client, may_pass};
 use tonic::Streaming;
 
@@ -43,7 +44,7 @@ pub(crate) struct LogsArgs {
 /// Options that select part of each log.
 #[derive(Debug, Args)]
 pub(crate) struct LogPart {
-    /// Print only this many lines from the end of each task's log.
+    /// Print only this many lines from the end of each task's standard output and standard error.
     #[arg(short = 'n', long, value_name = "LINES", value_parser = clap::value_parser!(u32).range(1..))]
     pub(super) tail: Option<u32>,
     /// Print only standard error.
@@ -52,9 +53,33 @@ pub(crate) struct LogPart {
     /// Print only standard output.
     #[arg(long)]
     pub(super) stdout: bool,
+    /// Print only the lines of this period, such as 10m, or those since a time, such as 2027-01-09T14:30Z.
+    #[arg(long, value_name = "DURATION|TIME", value_parser = since)]
+    pub(super) since: Option<u64>,
+    /// Start each line with the time, in UTC, at which its node read it.
+    #[arg(long)]
+    timestamps: bool,
+}
+
+/// Converts a period, or a time with a date, to Unix milliseconds.
+fn since(text: &str) -> Result<u64, String> {
+    let now_ms = now_ms();
+    match (rowen_spec::duration(text), rowen_spec::Moment::parse(text, now_ms)) {
+        // 14:30 could be a period or a time of day.
+        (Ok(period), _) if !text.contains(':') => {
+            Ok(now_ms.saturating_sub(period.as_millis() as u64))
+        }
+        (_, Ok(time)) if time.unix_ms <= now_ms => Ok(time.unix_ms),
+        _ => Err("expected a period such as 10m, or a past time such as 2027-01-09T14:30Z".into()),
+    }
 }
 
 impl LogPart {
+    /// Where the selected lines go. With `prefix`, they start with their rank.
+    pub(super) fn sink(&self, session: &Session, prefix: bool) -> Sink {
+        Sink::new(session.out, prefix).timed(self.timestamps, self.since.is_some())
+    }
+
     /// The stream as requests name it; empty: both.
     pub(super) fn stream(&self) -> &'static str {
         match (self.stdout, self.stderr) {
@@ -79,7 +104,7 @@ pub(super) async fn logs(session: &mut Session, args: LogsArgs) -> Outcome {
     let workers = job.spec.as_ref().map_or(1, most_workers);
     let runs_once =
         job.spec.as_ref().is_some_and(|spec| !spec.kind.is_empty()) && args.step.is_none();
-    let sink = Sink::new(session.out, workers > 1 && args.rank.is_none() && !runs_once);
+    let sink = args.part.sink(session, workers > 1 && args.rank.is_none() && !runs_once);
     let id = if job.task_of.is_some() || job.replica_of.is_some() {
         args.id
     } else {
@@ -102,8 +127,23 @@ pub(super) async fn logs(session: &mut Session, args: LogsArgs) -> Outcome {
         pieces: sink.takes_pieces(),
         gaps: true,
         step: args.step,
+        since_unix_ms: args.part.since.unwrap_or(0),
+        last_lines: false,
     };
     read(session, Log::Job(request), sink).await
+}
+
+/// The last lines of the worker that has failed a job, or none if they cannot be read.
+pub(super) async fn last_lines(client: &mut Client, id: String) -> Vec<LogLine> {
+    // For 0.6.0: its leader uses the rank and the number of lines instead.
+    let (rank, tail_lines, mut all) = (Some(0), 10, Vec::new());
+    let request = ReadLogsRequest { id, last_lines: true, rank, tail_lines, ..Default::default() };
+    if let Ok(mut lines) = client.read_logs(request).await {
+        while let Ok(Some(line)) = lines.message().await {
+            all.extend(Some(line).filter(|line| line.stream != REMARK));
+        }
+    }
+    all
 }
 
 /// The number of workers, including those of all possible extra replicas.

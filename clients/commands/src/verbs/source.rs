@@ -62,6 +62,21 @@ pub(crate) struct JobSource {
     /// Fraction of one GPU per worker, in thousandths, instead of --gpus.
     #[arg(long, value_name = "N", conflicts_with = "gpus")]
     gpu_milli: Option<u32>,
+    /// Number of CPU cores to reserve per worker [default: none]
+    #[arg(short = 'c', long, value_name = "N")]
+    cpus: Option<u32>,
+    /// Main memory to reserve per worker, for example 64GiB [default: none]
+    #[arg(long, alias = "mem", value_name = "SIZE")]
+    memory: Option<String>,
+    /// Number of times to restart the job after it fails; preemptions do not count [default: 0]
+    #[arg(long, value_name = "N")]
+    restarts: Option<u32>,
+    /// Grace period between SIGTERM and SIGKILL when the job is preempted [default: 2m]
+    #[arg(long, visible_alias = "grace-period", alias = "grace", value_name = "TIME")]
+    notice: Option<String>,
+    /// Give each worker a free port in $ROWEN_PORT, which `rowen port-forward` finds.
+    #[arg(long)]
+    port: bool,
     /// Priority from 0 to 1000; higher priorities are scheduled first [default: 50]
     #[arg(short = 'p', long, value_name = "N", value_parser = priority)]
     priority: Option<u32>,
@@ -158,9 +173,13 @@ pub(crate) struct JobSource {
     /// Set an environment variable for the tasks; omit the value to export its current value (repeatable).
     #[arg(long, value_name = "NAME[=VALUE]")]
     env: Vec<String>,
+    /// Set an environment variable to a stored secret, by default the one with the same name (repeatable).
+    #[arg(long, value_name = "NAME[=SECRET]")]
+    secret: Vec<String>,
     /// Export your current environment, except variables specific to this machine and login.
     ///
-    /// Batch scripts do this by default.
+    /// Batch scripts do this by default. Other jobs receive only PATH, LD_LIBRARY_PATH, PYTHONPATH, VIRTUAL_ENV and
+    /// CONDA_PREFIX, and only if a virtualenv, conda environment or module is active.
     #[arg(long)]
     env_all: bool,
     /// Output format.
@@ -248,7 +267,11 @@ pub(super) async fn spec(session: &mut Session, args: &JobSource) -> anyhow::Res
     }
     for assignment in &args.env {
         let (name, value) = variable(assignment)?;
-        source.set_env(name, &value)?;
+        source.set_env(name, value)?;
+    }
+    for assignment in &args.secret {
+        let (name, secret) = assignment.split_once('=').unwrap_or((assignment, assignment));
+        source.set_env(name, serde_json::json!({ "secret": secret }))?;
     }
     for (path, value) in overrides(args) {
         source.set(path, value)?;
@@ -264,8 +287,11 @@ pub(super) async fn spec(session: &mut Session, args: &JobSource) -> anyhow::Res
     if spec.idle_start_ms > 0 {
         require(client, Feature::IdleRules, "idle_start").await?;
     }
+    if spec.port {
+        require(client, Feature::JobPorts, "port").await?;
+    }
     rowen_spec::review(&source, &spec).iter().for_each(note);
-    spec.environment = environment(args, &source);
+    spec.environment = environment(args, &source, &spec);
     Ok(spec)
 }
 
@@ -337,9 +363,14 @@ fn flags(args: &JobSource) -> Flags {
 }
 
 /// The variables that go along: all with --env-all, and what a script asks for, which is all unless it says otherwise.
-fn environment(args: &JobSource, source: &Source) -> BTreeMap<String, String> {
+/// Any other job receives the active environment, unless it has a container.
+fn environment(args: &JobSource, source: &Source, spec: &JobSpec) -> BTreeMap<String, String> {
     let mut export = source.script().map(|script| script.export().clone()).unwrap_or_default();
     export.all |= args.env_all;
+    let mut parts = spec.roles.iter().flat_map(|role| role.replica.as_ref()).chain([spec]);
+    if source.script().is_none() && parts.all(|part| part.container.is_empty()) {
+        export.names.extend(rowen_spec::active_environment());
+    }
     let (variables, warnings) = rowen_spec::exported(&export);
     warnings.iter().for_each(note);
     variables
@@ -355,6 +386,11 @@ fn overrides(args: &JobSource) -> Vec<(&'static str, Value)> {
     put("workers", args.workers.map(Value::from));
     put("resources.gpus", args.gpus.map(Value::from));
     put("resources.gpu_milli", args.gpu_milli.map(Value::from));
+    put("resources.cpus", args.cpus.map(Value::from));
+    put("resources.memory", args.memory.clone().map(Value::from));
+    put("restarts", args.restarts.map(Value::from));
+    put("notice", args.notice.clone().map(Value::from));
+    put("port", args.port.then_some(Value::Bool(true)));
     put("priority", args.priority.map(Value::from));
     put("topology.required", args.required.clone().map(Value::from));
     put("time_limit", args.time_limit.clone().map(Value::from));

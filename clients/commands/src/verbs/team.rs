@@ -35,7 +35,7 @@ pub(crate) enum TeamVerb {
     /// Add members to a team, as an operator or as its lead.
     #[command(after_help = "Example:\n  rowen team add-member nlp carol")]
     AddMember(TeamMemberArgs),
-    /// Remove members from a team; their existing jobs stay charged to it.
+    /// Remove members from a team; their existing jobs stay charged to it, and their API keys for it are revoked.
     #[command(after_help = "Example:\n  rowen team remove-member nlp carol")]
     RemoveMember(TeamMemberArgs),
     /// Choose the team that your jobs are charged to by default.

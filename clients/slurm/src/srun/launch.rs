@@ -2,7 +2,6 @@
 
 use std::env;
 
-use anyhow::bail;
 use rowen_api::v1::Launch;
 use rowen_attach::Mpi;
 use rowen_spec::{
@@ -96,16 +95,13 @@ pub(super) fn mpi(options: &Options) -> Result<Option<Mpi>, Problem> {
 
 /// Applies the options of the Pyxis plugin.
 fn add_container(options: &Options, launch: &mut Launch) -> anyhow::Result<()> {
-    let Some(image) = options.text("container-image") else {
-        if options.has("container-name") {
-            bail!("--container-name: containers are not kept between steps; add --container-image");
-        }
-        return Ok(());
+    launch.container = match options.text("container-image") {
+        Some(image) => values::image(image),
+        None if options.has("container-name") => rowen_api::NAMED_CONTAINER.to_owned(),
+        None => return Ok(()),
     };
-    launch.container = values::image(image);
-    let home = variable("HOME").filter(|_| options.has("container-mount-home"));
-    let mounts = options.text("container-mounts").map(str::to_owned).into_iter().chain(home);
-    launch.mounts = mounts.collect::<Vec<_>>().join(",");
+    launch.container_options = options.container_options()?;
+    options.text("container-mounts").unwrap_or_default().clone_into(&mut launch.mounts);
     launch.env.retain(|name, _| !OF_IMAGE.contains(&name.as_str()));
     let kept = options.text("container-env").unwrap_or_default().split(',');
     launch.env.extend(kept.filter_map(|name| Some((name.to_owned(), variable(name)?))));

@@ -41,6 +41,11 @@ pub(super) type Attributes = BTreeMap<String, String>;
 pub(super) fn of_job(options: &[Options], sizes: &[(Wanted, Size)], is_batch: bool) -> Attributes {
     let first = &options[0];
     let mut all = written(first, &OF_JOB);
+    if let Ok(words) = first.container_options()
+        && first.has("container-image")
+    {
+        all.insert("container-options".into(), words.join(" "));
+    }
     if let Ok(Some(appends)) = first.read("open-mode", values::appends) {
         all.insert("SLURM_OPEN_MODE".into(), if appends { "a" } else { "t" }.into());
     }

@@ -524,15 +524,12 @@ impl Reader<'_> {
     }
 
     fn container(&mut self) -> Result<(), Problem> {
-        if self.options.text("container-image").is_none() {
-            return Ok(());
+        if self.options.has("container-name") && !self.options.has("container-image") {
+            self.note(
+                "container-name",
+                "ignored: requires --container-image, because a container ends with its job",
+            );
         }
-        for option in ["container-env", "container-mount-home"]
-            .into_iter()
-            .filter(|one| self.options.has(one))
-        {
-            self.note(option, "ignored: only srun supports this option");
-        }
-        Ok(())
+        self.options.container_options().map(drop)
     }
 }

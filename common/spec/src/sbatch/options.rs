@@ -15,18 +15,26 @@ const MAX_COMPONENTS: usize = 128;
 pub(super) const NOT_SHARED: &str = "must be the same in all components of a heterogeneous job";
 
 /// Within each group, an option replaces the others that a source with lower precedence has set.
-const ALTERNATIVES: [&[&str]; 4] = [
+const ALTERNATIVES: [&[&str]; 8] = [
     &["mem", "mem-per-cpu", "mem-per-gpu"],
     &["cpus-per-task", "cpus-per-gpu"],
     &["requeue", "no-requeue"],
     &["nodelist", "nodefile"],
+    &["container-writable", "container-readonly"],
+    &["container-remap-root", "no-container-remap-root"],
+    &["container-mount-home", "no-container-mount-home"],
+    &["container-entrypoint", "no-container-entrypoint"],
 ];
 
 /// The options with an optional value that a variable turns on and off like a flag.
 const FLAGS_WITH_MODES: [&str; 5] =
     ["exclusive", "external-launcher", "no-kill", "overlap", "requeue"];
-/// The options that have no effect without `--container-image`.
-const OF_CONTAINER: [&str; 3] = ["container-env", "container-mount-home", "container-mounts"];
+
+/// Whether an option has no effect without `--container-image` or `--container-name`.
+fn needs_container(name: &str) -> bool {
+    let has_effect = ["container-workdir", "no-container-entrypoint", "container-entrypoint-log"];
+    name.contains("container-") && !has_effect.contains(&name)
+}
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Given {
@@ -147,7 +155,12 @@ impl Options {
     /// Replaces an option's earlier value, except that the values of `--mail-type` add up, as in Slurm.
     fn insert(&mut self, mut given: Given) {
         let name = given.known.name;
-        if let Some(earlier) = self.0.remove(name).filter(|_| name == "mail-type") {
+        let of_pyxis = ALTERNATIVES.iter().filter(|group| group[0].starts_with("container-"));
+        let opposites =
+            of_pyxis.filter(|group| group.contains(&name)).flat_map(|group| group.iter());
+        opposites.for_each(|other| drop(self.0.remove(other)));
+        let adds = ["mail-type", "container-mounts", "container-env"].contains(&name);
+        if let Some(earlier) = self.0.remove(name).filter(|_| adds) {
             given.value = earlier.value + "," + &given.value;
         }
         if ["exclude", "nodelist"].contains(&name) && !given.value.contains('/') {
@@ -228,7 +241,10 @@ impl Options {
             Use::Warned(text) if !given.value.eq_ignore_ascii_case("none") => {
                 Some(self.problem(name, format!("ignored: {text}")))
             }
-            _ if OF_CONTAINER.contains(name) && !self.has("container-image") => {
+            _ if needs_container(name)
+                && !self.has("container-image")
+                && !self.has("container-name") =>
+            {
                 Some(self.problem(name, "ignored: requires --container-image"))
             }
             _ => None,

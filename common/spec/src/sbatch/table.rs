@@ -92,7 +92,6 @@ pub(super) const OWN_OPTION: &str = "checkpoint-on-notice";
 const BURST_BUFFER: &str = "burst buffers are not supported; copy the data in the script";
 const HOOK: &str = "not supported; run the program from a wrapper script";
 const OWN_USER: &str = "a job always runs as its own user; remove the option";
-const RUNTIME: &str = "the operator's container runtime file determines this setting";
 
 /// The options with `container-` in their names come from the Pyxis plugin, and `auto-resume` from HyperPod.
 #[rustfmt::skip]
@@ -117,20 +116,20 @@ const OPTIONS: &[Known] = &[
     known("compress", ' ', Perhaps, SRUN, Ignored),
     known("constraint", 'C', Value, ALL, Read),
     known("container", ' ', Value, ALL, Refused("OCI bundles are not supported; use --container-image")),
-    known("container-entrypoint", ' ', Nothing, ALL, Refused("not supported; name the image's entry point in the command")),
-    known("container-entrypoint-log", ' ', Nothing, ALL, Ignored),
+    known("container-entrypoint", ' ', Nothing, ALL, Read),
+    known("container-entrypoint-log", ' ', Nothing, ALL, Read),
     known("container-env", ' ', Value, ALL, Read),
     known("container-id", ' ', Value, ALL, Refused("not supported; use --container-image")),
     known("container-image", ' ', Value, ALL, Read),
     known("container-mount-home", ' ', Nothing, ALL, Read),
     known("container-mounts", ' ', Value, ALL, Read),
     known("container-name", ' ', Value, ALL, Read),
-    known("container-readonly", ' ', Nothing, ALL, Warned(RUNTIME)),
-    known("container-remap-root", ' ', Nothing, ALL, Warned(RUNTIME)),
+    known("container-readonly", ' ', Nothing, ALL, Read),
+    known("container-remap-root", ' ', Nothing, ALL, Read),
     known("container-save", ' ', Value, ALL, Refused("not supported; build the image with the runtime's own tools")),
-    known("container-unshare", ' ', Value, ALL, Warned(RUNTIME)),
+    known("container-unshare", ' ', Value, ALL, Read),
     known("container-workdir", ' ', Value, ALL, Read),
-    known("container-writable", ' ', Nothing, ALL, Warned(RUNTIME)),
+    known("container-writable", ' ', Nothing, ALL, Read),
     known("context", ' ', Value, ALL, Ignored),
     known("contiguous", ' ', Nothing, ALL, Ignored),
     known("core-spec", 'S', Value, ALL, Ignored),
@@ -193,9 +192,9 @@ const OPTIONS: &[Known] = &[
     known("nice", ' ', Perhaps, ALL, Read),
     known("no-allocate", 'Z', Nothing, SRUN, Refused("running outside an allocation is not supported; remove the option")),
     known("no-bell", ' ', Nothing, SALLOC, Read),
-    known("no-container-entrypoint", ' ', Nothing, ALL, Implied),
-    known("no-container-mount-home", ' ', Nothing, ALL, Warned(RUNTIME)),
-    known("no-container-remap-root", ' ', Nothing, ALL, Warned(RUNTIME)),
+    known("no-container-entrypoint", ' ', Nothing, ALL, Read),
+    known("no-container-mount-home", ' ', Nothing, ALL, Read),
+    known("no-container-remap-root", ' ', Nothing, ALL, Read),
     known("no-kill", 'k', Perhaps, ALL, Warned("a job that loses a node is always restarted or stopped")),
     known("no-requeue", ' ', Nothing, SBATCH, Read),
     known("no-shell", ' ', Nothing, SALLOC, Read),

@@ -10,7 +10,11 @@ const OF_ALL: &str = "SLURM_CLUSTERS=clusters SLURM_HINT=hint account acctg-freq
     gpus-per-task gres gres-flags hint job-name mem-bind mem-per-cpu mem-per-gpu network no-kill overcommit partition power \
     profile qos reservation signal spread-job thread-spec threads-per-core tres-bind tres-per-task use-min-nodes wckey \
     *BURST_BUFFER=bb *CPU_FREQ_REQ=cpu-freq *DEBUG=verbose *MEM_PER_NODE=mem *WAIT4SWITCH=switches *REQ_SWITCH=switches \
-    *TIMELIMIT=time";
+    *TIMELIMIT=time PYXIS_CONTAINER_IMAGE=container-image PYXIS_CONTAINER_MOUNTS=container-mounts \
+    PYXIS_CONTAINER_WORKDIR=container-workdir PYXIS_CONTAINER_NAME=container-name PYXIS_CONTAINER_ENV=container-env \
+    PYXIS_CONTAINER_MOUNT_HOME=container-mount-home PYXIS_CONTAINER_REMAP_ROOT=container-remap-root \
+    PYXIS_CONTAINER_ENTRYPOINT=container-entrypoint PYXIS_CONTAINER_WRITABLE=container-writable \
+    PYXIS_CONTAINER_READONLY=container-readonly";
 const OF_SBATCH: &str = "batch checkpoint-on-notice container container-id error export get-user-env ignore-pbs input \
     no-requeue open-mode output requeue wait wait-all-nodes *ARRAY_INX=array *SEGMENT_SIZE=segment";
 const OF_SALLOC: &str = "bell container container-id immediate no-bell wait-all-nodes *KILL_CMD=kill-command \

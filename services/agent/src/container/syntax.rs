@@ -6,7 +6,7 @@
 use anyhow::{Context, bail, ensure};
 
 /// The placeholders that have one value.
-const SINGLE: [&str; 6] = ["image", "command", "dir", "enter", "gpus", "terminal"];
+const SINGLE: [&str; 7] = ["image", "command", "dir", "enter", "config", "gpus", "terminal"];
 /// The placeholders that repeat their line, grouped by the list that they iterate over.
 const REPEATING: [&[&str]; 7] = [
     &["variable", "name", "value"],
@@ -37,6 +37,20 @@ pub(super) fn lines(name: &str, text: &str) -> anyhow::Result<Vec<String>> {
     Ok(lines)
 }
 
+/// Splits `?OPTION WORDS` or `?!OPTION WORDS` into the option, whether it must be given, and the words.
+pub(super) fn condition(line: &str) -> (Option<(&str, bool)>, &str) {
+    let Some(line) = line.strip_prefix('?') else { return (None, line) };
+    let (option, words) = line.split_once(char::is_whitespace).unwrap_or((line, ""));
+    (Some(option.strip_prefix('!').map_or((option, true), |option| (option, false))), words)
+}
+
+/// Whether a line can depend on this word. `rootfs` means that the image is an unpacked directory.
+fn is_condition(word: &str) -> bool {
+    let known = "pyxis writable readonly remap-root no-remap-root mount-home no-mount-home entrypoint entrypoint-log \
+                 unshare-net unshare-ipc unshare-uts rootfs";
+    known.split(' ').any(|one| one == word)
+}
+
 fn check_line(line: &str) -> anyhow::Result<()> {
     ensure!(
         !line.split_whitespace().any(|word| word.starts_with('#')),
@@ -49,6 +63,10 @@ fn check_line(line: &str) -> anyhow::Result<()> {
             "invalid failure rule; use `! CODES TEXT`, for example `! 125,126 Error:`"
         );
         return Ok(());
+    }
+    let (condition, line) = condition(line);
+    if let Some((option, _)) = condition {
+        ensure!(is_condition(option), "unknown option {option}; see docs/reference/nodes.md");
     }
     for word in line.split_whitespace() {
         check_shell_syntax(word)

@@ -20,7 +20,8 @@ fn wrapped(runtime: &str, gpus: &[&str]) -> String {
     let task = env(&[("KEY", "a {image}"), ("PATH", "/bin"), ("HOME", "/home/ann"), ("f%%", "()")]);
     let folders = vec!["/tasks/1".into(), "/home/ann/x".into()];
     let place = Place {
-        dir: Path::new("/home/ann/x"),
+        dir: Path::new("/home/ann/x").into(),
+        config: "/t/pyxis.conf".into(),
         folders,
         enter: "/tasks/1/enter".into(),
         home: Some("/home/ann".into()),
@@ -211,7 +212,8 @@ fn a_directory_is_mounted_once_and_the_working_directory_is_not_mounted() {
     container.mount("/data:/data:ro,/home/ann:/home/ann,/data");
     let folders = vec!["/tasks/1".into(), "/home/ann".into()];
     let place = Place {
-        dir: Path::new("/home/ann"),
+        dir: Path::new("/home/ann").into(),
+        config: "/t/pyxis.conf".into(),
         folders,
         enter: PathBuf::new(),
         home: None,

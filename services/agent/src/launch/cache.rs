@@ -10,6 +10,7 @@ mod directory;
 mod download;
 mod http;
 mod hub;
+mod images;
 mod job_files;
 pub(crate) mod kernels;
 mod offers;
@@ -43,7 +44,7 @@ use self::{
     room::NoRoom,
     store::{Claim, Sealed, Store},
 };
-pub(crate) use self::{http::cause, peers::server::PeerServer, store::FOLDER};
+pub(crate) use self::{http::cause, images::Image, peers::server::PeerServer, store::FOLDER};
 use crate::user::TaskUser;
 
 /// The name of the file in the partial download of an entry that is not a repository.

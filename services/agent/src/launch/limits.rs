@@ -45,6 +45,11 @@ impl Propagated {
         Propagated { limits: Limits::parse(&text), umask: umask(env), warnings }
     }
 
+    /// Adds a warning for the process's standard error.
+    pub(crate) fn warn(&mut self, text: &str) {
+        self.warnings += &format!("rowen: warning: {text}\n");
+    }
+
     /// Applies the settings just before `command` starts. Hard limits never change.
     ///
     /// Call this after selecting the user, because `exec` fails if `setuid` has exceeded the limit on processes.

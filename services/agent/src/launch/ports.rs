@@ -27,7 +27,7 @@ const LOWEST: u16 = 20_000;
 #[derive(Debug)]
 pub(crate) struct Ports {
     addr: IpAddr,
-    /// The first and last port that may be reserved. The range is below the ephemeral ports, because an outgoing
+    /// The first and last port that may be reserved. The default range is below the ephemeral ports, because an outgoing
     /// connection could otherwise take a port after the agent has released it and before the task has bound it.
     range: (u16, u16),
     next: u16,
@@ -41,10 +41,10 @@ pub(crate) struct Ports {
 }
 
 impl Ports {
-    /// Creates the pool without reserving any port.
-    pub(crate) fn new(addr: &str, seed: u64) -> Self {
-        let range = (LOWEST, ephemeral_start().max(LOWEST + 1000) - 1);
-        let span = u64::from(range.1 - range.0);
+    /// Creates the pool without reserving any port. `range` is the operator's choice, if any.
+    pub(crate) fn new(addr: &str, range: Option<(u16, u16)>, seed: u64) -> Self {
+        let range = range.unwrap_or_else(|| (LOWEST, ephemeral_start().max(LOWEST + 1000) - 1));
+        let span = u64::from(range.1 - range.0) + 1;
         let start =
             u16::try_from(seed % span).expect("the remainder is smaller than the port range");
         Ports {
@@ -58,9 +58,23 @@ impl Ports {
     }
 
     /// Reserves one port per GPU and the spare ones. `seed` determines where the search for free ports begins.
-    pub(crate) fn reserve(addr: &str, gpus: usize, seed: u64) -> io::Result<Self> {
-        let mut ports = Ports::new(addr, seed);
+    pub(crate) fn reserve(
+        addr: &str,
+        range: Option<(u16, u16)>,
+        gpus: usize,
+        seed: u64,
+    ) -> io::Result<Self> {
+        let mut ports = Ports::new(addr, range, seed);
         let spare = if ports.addr.is_loopback() { SPARE_LOOPBACK_PORTS } else { SPARE_PORTS };
+        // Two more gaps are left for the ports that are lent.
+        let (size, needed) =
+            (ports.range.1 - ports.range.0, (gpus + spare + 2) * usize::from(GAP + 1));
+        if range.is_some() && usize::from(size) < needed {
+            return Err(io::Error::other(format!(
+                "--task-ports must have at least {} ports",
+                needed + 1
+            )));
+        }
         for _ in 0..gpus + spare {
             let (port, socket) = ports.bind_any()?;
             ports.offered.insert(port, Some(socket));
@@ -174,8 +188,8 @@ mod tests {
             let text = String::from_utf8(output.unwrap().stdout).unwrap();
             return assert!(text.contains(" 1 passed"), "{text}");
         }
-        let mut ports = Ports::reserve("127.0.0.1", 3, 7).unwrap();
-        let other = Ports::reserve("127.0.0.1", 3, 7).unwrap();
+        let mut ports = Ports::reserve("127.0.0.1", None, 3, 7).unwrap();
+        let other = Ports::reserve("127.0.0.1", None, 3, 7).unwrap();
         let offered = ports.offered();
         assert_eq!(offered.len(), 3 + SPARE_LOOPBACK_PORTS);
         assert!(offered.windows(2).all(|pair| pair[1] - pair[0] > GAP.into()));

@@ -22,6 +22,7 @@ pub(crate) fn spec_for(
     if matches!(kind, Kind::Main(_)) {
         return Ok((spec, lists));
     }
+    spec.active_environment = None;
     let own = &task.processes[0];
     // Paths in the caller's task directory, such as that of the batch script, have a counterpart on every worker.
     let dirs = task_dir(&launch.inherited).zip(task_dir(own));
@@ -43,7 +44,8 @@ pub(crate) fn spec_for(
     };
     let mut outer = own.clone();
     if !launch.container.is_empty() {
-        let template = task.container_template.clone().unwrap_or_default();
+        let mut template = task.container_template.clone().unwrap_or_default();
+        template.options = launch.container_options.iter().cloned().collect();
         outer.clone_from(&template.outer);
         spec.container = Some(template.with_image(&launch.container, &mut spec.processes));
     }
@@ -51,6 +53,12 @@ pub(crate) fn spec_for(
         container.mount(&launch.mounts);
         if !launch.container_dir.is_empty() {
             container.dir.clone_from(&launch.container_dir);
+        } else if !launch.slurm && !launch.working_dir.is_empty() && container.has("pyxis") {
+            ".".clone_into(&mut container.dir);
+        }
+        // Only the step that has asked for a new container objects to an existing one.
+        if launch.container.is_empty() {
+            container.options.remove("name-create");
         }
     }
     for env in &mut spec.processes {

@@ -12,6 +12,7 @@ use std::{
 
 use rowen_api::v1::LogGap;
 
+use super::times::Times;
 use crate::shim::{segments, sizes};
 
 /// The number of bytes in one read.
@@ -35,6 +36,9 @@ pub(crate) struct Log {
     file: File,
     /// The number of the segment in `file`.
     number: u64,
+    /// The position in `file`.
+    offset: u64,
+    times: Times,
     /// The discarded output before `file`, until it has been returned.
     gap: Option<LogGap>,
     /// The start of an incomplete line, without the pieces that have already been returned.
@@ -61,7 +65,13 @@ impl Log {
         let (number, mut file) = parts.swap_remove(at);
         file.seek(SeekFrom::Start(offset))?;
         let gap = if after_gap { gap(&path, before, number) } else { None };
-        Ok(Log { stream, path, file, number, gap, rest: Vec::new(), is_open: false })
+        let (times, rest) = (Times::open(&path, number), Vec::new());
+        Ok(Log { stream, path, file, number, offset, times, gap, rest, is_open: false })
+    }
+
+    /// The Unix time in microseconds of each line of the text that was just returned, or 0 if it was not recorded.
+    pub(crate) fn times_us(&mut self, text: &[u8]) -> Vec<u64> {
+        self.times.of_lines(text, self.offset.saturating_sub(self.rest.len() as u64))
     }
 
     /// Returns the next part, or `None` if none is available now. With `last`, an incomplete final line is also
@@ -84,6 +94,7 @@ impl Log {
             let rotated = self.rotated();
             let length = self.file.read(&mut data).unwrap_or(0);
             self.rest.extend_from_slice(&data[..length]);
+            self.offset += length as u64;
             if length == 0 {
                 if rotated && self.advance() {
                     continue;
@@ -144,7 +155,8 @@ impl Log {
                 },
             };
             self.gap = gap(&self.path, self.number, number);
-            (self.number, self.file) = (number, file);
+            (self.number, self.file, self.offset) = (number, file, 0);
+            self.times = Times::open(&self.path, number);
             return true;
         }
         false

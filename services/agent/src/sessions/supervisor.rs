@@ -87,6 +87,7 @@ fn request(entrance: &Entrance, session: String, start: Option<SessionSpec>) -> 
     }
     let write = || -> anyhow::Result<()> {
         session_dir::create(&dir)?;
+        // For 0.6.0: its shims need the address.
         let spec = SessionSpec { node_addr: entrance.addr.clone(), ..start }.encode_to_vec();
         rowen_atomic::replace(&dir.join(session_dir::SPEC), &spec, 0o600, Flush::Nothing)?;
         Ok(())

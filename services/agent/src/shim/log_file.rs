@@ -8,12 +8,15 @@
 use std::{
     collections::BTreeMap,
     fs::{self, File},
-    io::{self, Write},
+    io::{self, Seek as _, Write},
     os::unix::fs::OpenOptionsExt,
     path::{Path, PathBuf},
 };
 
-use crate::json_file;
+use crate::{
+    json_file,
+    logs::times::{self, Recorder},
+};
 
 #[derive(Debug)]
 pub(super) struct LogFile {
@@ -30,6 +33,11 @@ pub(super) struct LogFile {
     output: Option<File>,
     /// The log already says that the output file is incomplete.
     has_warned: bool,
+    times: Recorder,
+    /// When the text that is being written was read from the task.
+    read_us: u64,
+    /// The number of bytes that could not be written since the last successful write, and why.
+    lost: Option<(usize, io::Error)>,
 }
 
 /// An amount of log output.
@@ -42,18 +50,35 @@ pub(crate) struct Size {
 impl LogFile {
     pub(super) fn open(path: &Path, max_bytes: u64, keep: u32) -> io::Result<Self> {
         let file = json_file::private_file(path)?;
-        let path = path.to_path_buf();
-        let (all, output, has_warned) = (Size::default(), None, false);
-        Ok(LogFile { path, file, bytes: 0, max_bytes, keep, number: 1, all, output, has_warned })
+        Ok(LogFile {
+            path: path.to_path_buf(),
+            file,
+            bytes: 0,
+            max_bytes,
+            keep,
+            number: 1,
+            all: Size::default(),
+            output: None,
+            has_warned: false,
+            times: Recorder::new(path, 1),
+            read_us: 0,
+            lost: None,
+        })
     }
 
     /// Makes the log also copy all text to `output`.
-    pub(super) fn and_into(self, output: Option<File>) -> Self {
-        LogFile { output, ..self }
+    pub(super) fn and_into(mut self, output: Option<File>) -> Self {
+        self.output = output;
+        self
     }
 
-    /// Returns no errors, because a full disk must not stop the task.
     pub(super) fn append(&mut self, data: &[u8]) {
+        self.append_at(data, times::now_us());
+    }
+
+    /// Appends text that was read at `read_us`. Returns no errors, because a full disk must not stop the task.
+    pub(super) fn append_at(&mut self, data: &[u8], read_us: u64) {
+        self.read_us = read_us;
         if let Some(Err(error)) = self.output.as_mut().map(|output| output.write_all(data))
             && !std::mem::replace(&mut self.has_warned, true)
         {
@@ -79,12 +104,30 @@ impl LogFile {
         }
     }
 
+    /// Writes `data`, after a line about any earlier output that was lost.
     fn write(&mut self, data: &[u8]) {
-        if self.file.write_all(data).is_ok() {
-            self.bytes += data.len() as u64;
-            self.all.bytes += data.len() as u64;
-            self.all.lines += data.iter().filter(|byte| **byte == b'\n').count() as u64;
+        let note = self.lost.as_ref().map(|(bytes, error)| {
+            format!("\nrowen: {bytes} bytes of output were lost here: {error}\n")
+        });
+        let lost = self.lost.take().map_or(0, |(bytes, _)| bytes);
+        if let Err(error) = note.iter().try_for_each(|note| self.write_whole(note.as_bytes())) {
+            self.lost = Some((lost + data.len(), error));
+        } else if let Err(error) = self.write_whole(data) {
+            self.lost = Some((data.len(), error));
         }
+    }
+
+    /// Writes all of `data`, or nothing.
+    fn write_whole(&mut self, data: &[u8]) -> io::Result<()> {
+        self.times.record(self.bytes, self.read_us);
+        self.file.write_all(data).inspect_err(|_| {
+            let _ = self.file.set_len(self.bytes);
+            let _ = self.file.seek(io::SeekFrom::Start(self.bytes));
+        })?;
+        self.bytes += data.len() as u64;
+        self.all.bytes += data.len() as u64;
+        self.all.lines += data.iter().filter(|byte| **byte == b'\n').count() as u64;
+        Ok(())
     }
 
     fn rotate(&mut self) {
@@ -96,11 +139,14 @@ impl LogFile {
         }
         let Ok(file) = json_file::private_file(&self.path) else { return };
         (self.file, self.bytes) = (file, 0);
+        let _ = fs::remove_file(times::path(&self.path, self.number));
+        self.times = Recorder::new(&self.path, self.number);
         // Update the index before deleting anything, so that a reader can report the size of the gap.
         let _ = self.count();
         let newest = self.number - 1;
         if let Some(oldest) = newest.checked_sub(self.keep.into()).filter(|number| *number > 1) {
             let _ = fs::remove_file(segment(&self.path, oldest));
+            let _ = fs::remove_file(times::path(&self.path, oldest));
         }
     }
 
@@ -110,6 +156,14 @@ impl LogFile {
         let mut index = index.append(true).create(true).mode(0o600).open(index_of(&self.path))?;
         let Size { lines, bytes } = self.all;
         index.write_all(format!("{} {lines} {bytes}\n", self.number).as_bytes())
+    }
+}
+
+impl Drop for LogFile {
+    fn drop(&mut self) {
+        if self.lost.is_some() {
+            self.write(b"");
+        }
     }
 }
 
@@ -183,6 +237,22 @@ mod tests {
             assert_eq!(text.lines().next(), Some(&*sizes[&number].lines.to_string()));
         }
         assert_eq!(sizes.len() as u64, last + 1, "the current segment is counted, too");
+    }
+
+    #[test]
+    fn output_that_a_full_disk_has_lost_is_marked() {
+        let dir = tempfile::tempdir().unwrap();
+        let (path, full) = (dir.path().join("log"), File::options().write(true).open("/dev/full"));
+        let mut log = LogFile::open(&path, 1000, 1).unwrap();
+        log.append(b"one");
+        let file = std::mem::replace(&mut log.file, full.unwrap());
+        [b"two\n", b"six\n"].iter().for_each(|line| log.append(*line));
+        log.file = file;
+        log.append(b"ten\n");
+        assert_eq!(
+            fs::read_to_string(path).unwrap(),
+            "one\nrowen: 8 bytes of output were lost here: No space left on device (os error 28)\nten\n"
+        );
     }
 
     #[test]

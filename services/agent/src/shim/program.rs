@@ -17,7 +17,7 @@ use nix::{
 use rowen_api::released::{COMMAND, DOES_NOT_EXIST_ON, NOT_FOUND_ON};
 
 use crate::{
-    container::{Container, Place},
+    container::{Container, Place, launcher, pyxis::ENROOT_CONFIG},
     env::DEFAULT_TMPDIR,
     launch::{limits::Propagated, tmp_dir},
     spec::{SECRET_PREFIX, Spec, expand_home},
@@ -26,10 +26,23 @@ use crate::{
 
 /// See [`Place::enter`].
 const ENTER: &str = "enter";
-/// Changes to the working directory inside the image, because enroot has no flag for that. The script runs in the
-/// image's shell, and its errors imitate those of enroot.
+/// See [`Place::config`].
+const CONFIG: &str = "pyxis.conf";
+/// Changes to the working directory inside the image, because enroot has no flag for that. An empty directory selects
+/// the image's, which enroot has written to `/etc/rc` with the entry point. The script runs in the image's shell, and
+/// its errors imitate those of enroot.
 const ENTER_SCRIPT: &str = r#"fail() { echo "[ERROR] $*" >&2; exit 1; }
-cd "$1" || fail "working_dir: $1 is neither on this node nor in the image"
+if [ -n "${ROWEN_ENTRYPOINT-}" ]; then
+    exec 9>&1
+    [ -n "${ROWEN_ENTRYPOINT_LOG-}" ] || exec >/dev/null
+    unset ROWEN_ENTRYPOINT ROWEN_ENTRYPOINT_LOG
+    set -- /bin/sh -c '[ -z "$0" ] || cd "$0" || exit; exec "$@" >&9 9>&-' "$@"
+    . /etc/rc
+elif [ -n "$1" ]; then
+    cd "$1" || fail "working_dir: $1 is neither on this node nor in the image"
+elif cd / && [ -f /etc/rc ]; then
+    while read -r _line; do case $_line in 'cd '*) eval "$_line"; break ;; esac; done </etc/rc
+fi
 shift
 command -v "$1" >/dev/null || fail "command: $1 is not in the image"
 exec "$@"
@@ -70,13 +83,15 @@ pub(super) struct Program {
     pub(super) propagated: Propagated,
 }
 
-/// Writes the script that the container runtime needs into the task's directory. Call this before starting any process.
+/// Writes the scripts that the container runtime needs into the task's directory. Call this before starting any process.
 pub(super) fn prepare(spec: &Spec) -> io::Result<()> {
     if spec.container.is_none() && spec.container_template.is_none() {
         return Ok(());
     }
-    fs::write(ENTER, ENTER_SCRIPT)?;
-    fs::set_permissions(ENTER, fs::Permissions::from_mode(0o644))
+    [(ENTER, ENTER_SCRIPT), (CONFIG, ENROOT_CONFIG)].into_iter().try_for_each(|(name, text)| {
+        fs::write(name, text)?;
+        fs::set_permissions(name, fs::Permissions::from_mode(0o644))
+    })
 }
 
 /// Resolves the program for local rank `local`, with the permissions of the task's user.
@@ -91,7 +106,7 @@ pub(super) fn find(spec: &Spec, local: usize) -> Result<Program, StartError> {
     {
         *dir = format!("{home}{rest}");
     }
-    let propagated = Propagated::take(&mut env);
+    let mut propagated = Propagated::take(&mut env);
     let env = &env;
     let here = std::env::current_dir().map_err(|error| format!("task directory: {error}"))?;
     let dir = match spec.working_dir.as_str() {
@@ -113,7 +128,18 @@ pub(super) fn find(spec: &Spec, local: usize) -> Result<Program, StartError> {
         .into()),
         None => {
             let name = spec.command.first().ok_or_else(empty_command)?;
-            let file = resolve(name, env.get("PATH").map_or("", String::as_str), &dir)?;
+            let file = resolve(name, env.get("PATH").map_or("", String::as_str), &dir);
+            if let Some(missing) = spec.active_environment.as_ref().filter(|dir| !dir.is_dir()) {
+                let text = format!("the active environment {} does not exist on this node", missing.display());
+                // Another Python would start, and lack the environment's packages.
+                if file.is_err() || name.starts_with("python") {
+                    return Err(StartError::Command(format!(
+                        "{name}: {text}; create it on a file system that the nodes share, or deactivate it"
+                    )));
+                }
+                propagated.warn(&text);
+            }
+            let file = file?;
             let mut env = env.clone();
             tmp_dir::apply_default(&mut env);
             // As in Slurm, a missing directory is created. An earlier step may have removed it.
@@ -145,18 +171,26 @@ fn contained(
     env: &BTreeMap<String, String>,
     here: PathBuf,
     dir: PathBuf,
-    propagated: Propagated,
+    mut propagated: Propagated,
 ) -> Result<Program, StartError> {
     if spec.command.is_empty() {
         return Err(empty_command());
     }
-    if container.image.starts_with('-') {
+    if container.image.starts_with('-') && !container.is_only_named() {
         return Err(format!("container: {} is an option, not an image", container.image).into());
     }
     // A directory that does not exist on the node may exist in the image.
     let on_node = dir.is_dir();
     let mut folders = vec![here.clone()];
-    if on_node && !dir.starts_with(&here) && dir != Path::new("/") {
+    let home =
+        env.get("HOME").map(PathBuf::from).filter(|home| home.parent().is_some() && home.is_dir());
+    let shows_home =
+        container.has("no-mount-home") && home.as_ref().is_some_and(|home| home.starts_with(&dir));
+    if on_node
+        && !dir.starts_with(&here)
+        && dir != Path::new("/")
+        && !(shows_home && container.has_pyxis_defaults())
+    {
         folders.push(dir.clone());
     }
     // A job could set this variable to any path, but only operators deploy fillers.
@@ -167,6 +201,10 @@ fn contained(
         );
     }
     let mut container = container.clone();
+    let warnings = container.apply_options(home.as_deref())?;
+    if env.get("SLURM_PROCID").is_none_or(|task| task == "0") {
+        warnings.iter().for_each(|text| propagated.warn(text));
+    }
     if let Some(tmp) = env.get(DEFAULT_TMPDIR).map(PathBuf::from)
         && container.use_tmp_dir(&tmp)
     {
@@ -179,22 +217,18 @@ fn contained(
     let own = (geteuid().as_raw(), getegid().as_raw());
     let (uid, gid) = spec.user.as_ref().map_or(own, |user| (user.uid, user.gid));
     let place = Place {
-        dir: &dir,
+        dir: dir.clone(),
         folders,
         enter: here.join(ENTER),
-        home: env
-            .get("HOME")
-            .map(PathBuf::from)
-            .filter(|home| home.parent().is_some() && home.is_dir()),
+        config: here.join(CONFIG),
+        home,
         devices: NETWORK_DEVICES.into_iter().map(PathBuf::from).filter(has_files).collect(),
         rootless: (uid != 0).then_some((uid, gid)),
     };
-    let (words, env) = container.wrap(&spec.command, env, &place)?;
+    let (words, of_runtime) = container.wrap(&spec.command, env, &place)?;
     let outer = if on_node { dir.clone() } else { here };
     let image = &container.image;
-    let is_file = ["/", "./", "../"].iter().any(|start| image.starts_with(start))
-        || [".sif", ".sqsh"].iter().any(|end| image.ends_with(end));
-    if is_file && !outer.join(image).exists() {
+    if !container.is_reference() && !outer.join(image).exists() {
         return Err(format!(
             "container: {image} does not exist on this node, or the task's user cannot access \
              it; make it available on all nodes"
@@ -202,11 +236,18 @@ fn contained(
         .into());
     }
     let name = words.first().ok_or("container: the runtime file does not specify a program")?;
-    let path = env.get("PATH").map_or("", String::as_str);
+    let path = of_runtime.get("PATH").map_or("", String::as_str);
     let file = resolve(name, path, &outer).map_err(|_| {
         format!("container: {name} is not installed on this node; the agent's PATH is {path:?}")
     })?;
-    Ok(Program { file, words, env, dir: outer, propagated })
+    if !launcher::is_needed(&container, &words) {
+        return Ok(Program { file, words, env: of_runtime, dir: outer, propagated });
+    }
+    let plan = serde_json::to_string(&launcher::Plan { container, place });
+    let mut env = env.clone();
+    env.insert(launcher::VARIABLE.to_owned(), plan.map_err(|error| format!("container: {error}"))?);
+    let words = [&["rowen".to_owned(), "shim-container".to_owned()], &spec.command[..]].concat();
+    Ok(Program { file: "/proc/self/exe".into(), words, env, dir: outer, propagated })
 }
 
 /// Looks up the program `name` in the task's own PATH, as a shell would. An explicit lookup lets the error name the

@@ -107,8 +107,8 @@ fn read(mut readers: Vec<(usize, File)>, spool: &Spool, end: &UnixStream) {
 
 fn write(mut logs: Vec<LogFile>, spool: &Spool) {
     let progress = ProgressFile::open(".".as_ref());
-    while let Some((log, data)) = spool.pop() {
-        logs[log].append(&data);
+    while let Some((log, data, read_us)) = spool.pop() {
+        logs[log].append_at(&data, read_us);
         progress.touch();
     }
 }

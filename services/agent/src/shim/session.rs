@@ -7,6 +7,7 @@ mod affinity;
 mod client;
 mod diagnostic;
 mod group;
+mod listeners;
 mod meter;
 mod pipe;
 mod pmix;
@@ -148,7 +149,7 @@ impl Session {
             noticed_ms: 0,
             warned_ms: warnings::latest().map_or(0, |(at_ms, _)| at_ms),
             is_abandoned: false,
-            ports: Ports::new("0.0.0.0", getrandom::u64().unwrap_or(0)),
+            ports: Ports::new("0.0.0.0", task.port_range, getrandom::u64().unwrap_or(0)),
             dir,
             task,
             kind,
@@ -157,7 +158,7 @@ impl Session {
         match session.kind.clone() {
             Kind::Exec(launch) => session.launch(&launch),
             Kind::Port(port) => {
-                let task = Task::connect(&session.task, &spec.node_addr, port);
+                let task = Task::connect(&session.task, port);
                 let connected = task.map(|task| session.group.tasks.push(task));
                 session.launched(connected.map_err(StartError::Other));
             }

@@ -16,7 +16,7 @@ const CHUNK_BYTES: usize = 64;
 /// A write that takes this long counts as stalled.
 const STALL: Duration = Duration::from_millis(250);
 
-/// A queue of output chunks, each with the number of its log.
+/// A queue of output chunks, each with the number of its log and the time at which it was read.
 #[derive(Default)]
 pub(super) struct Spool {
     state: Mutex<State>,
@@ -25,7 +25,7 @@ pub(super) struct Spool {
 
 #[derive(Default)]
 struct State {
-    chunks: VecDeque<(usize, Vec<u8>)>,
+    chunks: VecDeque<(usize, Vec<u8>, u64)>,
     bytes: usize,
     /// When the writer last took a chunk.
     taken: Option<Instant>,
@@ -35,6 +35,7 @@ struct State {
 impl Spool {
     /// Adds a chunk, and blocks while there is no room for it.
     pub(super) fn push(&self, log: usize, data: &[u8]) {
+        let read_us = crate::logs::times::now_us();
         let mut state = self.lock();
         loop {
             let is_stalled = state.taken.is_some_and(|taken| taken.elapsed() >= STALL);
@@ -45,7 +46,7 @@ impl Spool {
                 self.changed.wait_timeout(state, STALL).unwrap_or_else(PoisonError::into_inner).0;
         }
         state.bytes += data.len() + CHUNK_BYTES;
-        state.chunks.push_back((log, data.to_vec()));
+        state.chunks.push_back((log, data.to_vec(), read_us));
         self.changed.notify_all();
     }
 
@@ -56,14 +57,14 @@ impl Spool {
     }
 
     /// Waits for the next chunk. Returns `None` once the spool is closed and empty.
-    pub(super) fn pop(&self) -> Option<(usize, Vec<u8>)> {
+    pub(super) fn pop(&self) -> Option<(usize, Vec<u8>, u64)> {
         let is_idle = |state: &mut State| state.chunks.is_empty() && !state.is_closed;
         let state = self.changed.wait_while(self.lock(), is_idle);
         let mut state = state.unwrap_or_else(PoisonError::into_inner);
-        let (log, data) = state.chunks.pop_front()?;
+        let (log, data, read_us) = state.chunks.pop_front()?;
         (state.bytes, state.taken) = (state.bytes - data.len() - CHUNK_BYTES, Some(Instant::now()));
         self.changed.notify_all();
-        Some((log, data))
+        Some((log, data, read_us))
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -81,6 +82,6 @@ mod tests {
         spool.lock().taken = Instant::now().checked_sub(STALL);
         (0..100).for_each(|log| spool.push(log, &[0; USUAL_BYTES]));
         spool.close();
-        assert!(std::iter::from_fn(|| spool.pop()).map(|(log, _)| log).eq(0..100));
+        assert!(std::iter::from_fn(|| spool.pop()).map(|(log, ..)| log).eq(0..100));
     }
 }

@@ -3,7 +3,11 @@
 use std::{fs::File, io::Write as _, os::unix::fs::OpenOptionsExt as _, path::Path, thread};
 
 use super::output_file;
-use crate::{json_file, spec::Spec};
+use crate::{
+    json_file,
+    logs::times::{Recorder, now_us},
+    spec::Spec,
+};
 
 /// Readers treat this file as the standard error of one more process.
 const LOG: &str = "stderr.rowen.log";
@@ -18,6 +22,8 @@ pub(super) fn show(spec: &Spec, unix_ms: u64, text: String) {
         let _ = json_file::write(Path::new(FILE), &(unix_ms, text));
         if spec.rank == 0 {
             let log = File::options().append(true).create(true).mode(0o600).open(LOG);
+            let offset = Path::new(LOG).metadata().map_or(0, |log| log.len());
+            Recorder::new(Path::new(LOG), 1).record(offset, now_us());
             for mut file in log.into_iter().chain(output_file::error_file(&spec)) {
                 let _ = file.write_all(line.as_bytes());
             }

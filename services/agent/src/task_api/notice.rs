@@ -8,6 +8,7 @@
 //! - `POST …/checkpoint` reports that the task has saved a checkpoint. A task can send it at any time.
 //! - `POST …/heartbeat` reports progress, for the job's progress deadline.
 //! - `GET …/replicas/JOB` streams the replicas of a job with roles.
+//! - `POST …/images/ID` is for the launcher of containers.
 //!
 //! The `rowen` CLI connects to the same port over HTTP/2, and [`relay`] forwards its requests. This module never
 //! decides to stop a task.
@@ -42,6 +43,7 @@ use tokio::{
 use crate::{
     agent_dir, clock,
     core::TaskKey,
+    launch::cache::Cache,
     progress_file::ProgressFile,
     spec::{self, Notice, Order, StopLine},
     task_api::{
@@ -83,7 +85,7 @@ struct Wait {
 impl Notices {
     /// Starts the server. It reuses the port of the URL `known` if that port is free, because tasks that an earlier
     /// agent launched send their requests there.
-    pub(crate) fn start(known: Option<&str>) -> io::Result<Notices> {
+    pub(crate) fn start(known: Option<&str>, cache: Cache) -> io::Result<Notices> {
         let listen = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port));
         let listener =
             known.and_then(|url| listen(port_of(url)?).ok()).map_or_else(|| listen(0), Ok)?;
@@ -98,6 +100,8 @@ impl Notices {
         let replicas =
             Router::new().route("/notice/{secret}/replicas/{job}", get(super::replicas::watch));
         let routes = routes.merge(replicas.with_state((askers.clone(), upstream.clone())));
+        let images = Router::new().route("/notice/{secret}/images/{id}", post(super::images::link));
+        let routes = routes.merge(images.with_state((askers.clone(), cache)));
         let relayed = Router::new().fallback(relay).with_state((askers.clone(), upstream.clone()));
         let opened = Arc::new(Notify::new());
         let gate = opened.clone();
@@ -283,10 +287,15 @@ mod tests {
         (head.split(' ').nth(1).unwrap().parse().unwrap(), body.to_owned())
     }
 
+    fn start(known: Option<&str>) -> io::Result<Notices> {
+        let absent = Path::new("/nonexistent");
+        Notices::start(known, Cache::open(absent, absent, "boot", None)?)
+    }
+
     #[tokio::test]
     async fn a_task_reads_its_notice_and_reports_that_it_is_ready_to_stop() {
         let dir = tempfile::tempdir().unwrap();
-        let notices = Notices::start(None).unwrap();
+        let notices = start(None).unwrap();
         notices.open();
         let (url, (stops, mut orders)) = (notices.new_url().unwrap(), mpsc::unbounded_channel());
         assert_eq!(ask("GET", &url).await.0, 404, "not launched yet");
@@ -325,14 +334,14 @@ mod tests {
 
     #[tokio::test]
     async fn the_next_agent_listens_on_the_same_port() {
-        let first = Notices::start(None).unwrap();
+        let first = start(None).unwrap();
         let url = first.new_url().unwrap();
         drop(first);
         // The server releases the port asynchronously.
         sleep(Duration::from_millis(50)).await;
-        let next = Notices::start(Some(&url)).unwrap();
+        let next = start(Some(&url)).unwrap();
         assert_eq!(Some(next.port), port_of(&url));
-        let other = Notices::start(Some(&url)).unwrap();
+        let other = start(Some(&url)).unwrap();
         assert_ne!(other.port, next.port, "another is better than none");
         let key = TaskKey { allocation: 3, rank: 0, epoch: Epoch::default() };
         let (stops, _orders) = mpsc::unbounded_channel();

@@ -38,7 +38,7 @@ impl Tasks {
             self.notices.new_url().context("cannot create the preemption notice URL")?;
         let mut ports = Vec::new();
         let mut port = 0;
-        if owner.kind != OwnerKind::Job {
+        if owner.kind != OwnerKind::Job || task.has_port {
             port = self.ports.lend().context("port")?;
             ports.push(port);
         }
@@ -91,6 +91,8 @@ impl Tasks {
             index: key.epoch.index,
             owner,
             signals_main_only: task.signals_main_only,
+            port_range: self.config.task_ports,
+            active_environment: env::active_environment(task, &node),
             tenant: task.tenant.clone(),
             person: task.user.clone(),
             gpus: task.gpus.clone(),

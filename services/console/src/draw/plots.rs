@@ -126,14 +126,14 @@ pub fn round_up(value: u64) -> u64 {
     steps.into_iter().find(|most| *most >= value).unwrap_or(value)
 }
 
-/// A stacked column for each day, with the share of each layer. Days that are not recorded are shaded.
+/// A stacked column for each day, with the share of each layer. Days that are not recorded are left out.
 pub(crate) fn days(rows: &[LedgerRow]) -> Markup {
+    let rows = &rows[rows.partition_point(|row| !row.is_recorded)..];
     let width = 1_000.0 / rows.len().max(1) as f64;
     let (mut paths, mut readings) = (<[String; 7]>::default(), Vec::new());
     for (at, row) in rows.iter().enumerate() {
         let (x, mut y) = (width * (at as f64 + 0.1), 200.0);
-        let mut text =
-            format!("{}\n{}", row.day(), if row.is_recorded { "" } else { "Not recorded" });
+        let mut text = format!("{}\n", row.day());
         let sums = row.sums.unwrap_or_default();
         for (layer, gpu_ms) in
             ledger::layers(&sums).into_iter().enumerate().filter(|(_, ms)| *ms > 0)
@@ -145,13 +145,11 @@ pub(crate) fn days(rows: &[LedgerRow]) -> Markup {
         }
         readings.push(((x + width * 0.4) as u64, 0, text, false));
     }
-    let unrecorded = rows.iter().filter(|row| !row.is_recorded).count();
     let plot = html! {
-        @if unrecorded > 0 { rect.faint width=(format!("{:.1}", width * unrecorded as f64)) height="200" {} }
         @for (class, path) in LAYERS.iter().zip(paths) { path class=(class) d=(path) {} }
     };
     let ticks = html! { @for row in rows.first().into_iter().chain(rows[1.min(rows.len())..].last()) {
-        span { (row.day()) @if !row.is_recorded { " (not recorded)" } }
+        span { (row.day()) }
     } };
     frame(
         "Share of GPU time by day",

@@ -55,6 +55,8 @@ struct JobLogOptions {
     /// Return only this many lines from the end of each log.
     #[schemars(range(min = 1))]
     tail: Option<u32>,
+    /// Omit the lines from before this time.
+    since_unix_ms: u64,
 }
 
 #[derive(Default, Deserialize, JsonSchema)]
@@ -71,6 +73,8 @@ struct FillerLogOptions {
     /// Return only this many lines from the end of each log.
     #[schemars(range(min = 1))]
     tail: Option<u32>,
+    /// Omit the lines from before this time.
+    since_unix_ms: u64,
 }
 
 #[derive(Default, Deserialize, JsonSchema)]
@@ -101,9 +105,11 @@ async fn stream_job_logs(
         attempt: options.attempt.unwrap_or(0),
         stream: options.stream.unwrap_or_default(),
         tail_lines: tail_lines(options.tail)?,
+        since_unix_ms: options.since_unix_ms,
         pieces: false,
         gaps: true,
         step: options.step,
+        last_lines: false,
     };
     // The node of a starting job may not have received its task yet.
     let is_latest = request.attempt == 0;
@@ -134,6 +140,7 @@ async fn stream_filler_logs(
         follow: options.follow,
         stream: options.stream.unwrap_or_default(),
         tail_lines: tail_lines(options.tail)?,
+        since_unix_ms: options.since_unix_ms,
         pieces: false,
         gaps: true,
     };

@@ -236,6 +236,11 @@ fn task(cluster: &Cluster, allocation: &Allocation, rank: usize, now_ms: u64) ->
         account: None,             // filled in when it is sent
         kernel_key: String::new(), // filled in when it is sent
         first_rank: 0,
+        has_port: allocation
+            .owner
+            .job()
+            .and_then(|id| cluster.jobs().get(id))
+            .is_some_and(|job| *job.spec.control.has_port),
         pod_namespace: on_wire(program.run.pods.as_ref().map(|group| group.namespace.clone())),
         pod: super::pods::pod_to_proto(allocation, rank as u32),
         allocation: allocation.id.0,

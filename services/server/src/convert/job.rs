@@ -56,6 +56,7 @@ pub(crate) fn job_spec_to_proto(
         failure_notice_ms: *control.failure_notice_ms,
         share_logs: *control.shares_logs,
         idle_start_ms: *control.idle_start_ms,
+        port: *control.has_port,
         checkpoint_resets_restarts: *control.checkpoint_resets_restarts,
         checkpoint_on_notice: *control.checkpoint_on_notice,
         progress: control.progress.as_deref().map(super::control::progress_to_proto),
@@ -246,6 +247,7 @@ pub(crate) fn job_to_proto(cluster: &Cluster, job: &Job, words: Words<'_>) -> v1
             .map(|task| v1::ArrayTask { array: task.array.0, index: task.index }),
         usage: usage_to_proto(job.used),
         queued_indexes: Vec::new(),
+        failed_indexes: Vec::new(),
         account: on_wire((*job.spec.account).clone()),
         tenant_job: String::new(),
     }
@@ -319,6 +321,7 @@ fn task_to_proto(cluster: &Cluster, rank: u32, task: &Task) -> v1::Task {
     v1::Task {
         throttled_gpus: Vec::new(),
         no_progress_ms: None,
+        port: on_wire(task.port).into(),
         rank,
         node: node_name(cluster, task.node),
         gpus: ordinals(task.gpus),

@@ -281,6 +281,7 @@ fn sources(
             stream: asked.stream.clone(),
             follow: asked.follow && !have_ended,
             tail_lines: asked.tail_lines,
+            since_unix_ms: asked.since_unix_ms,
             pieces: asked.pieces,
             gaps: asked.gaps,
             session: String::new(),

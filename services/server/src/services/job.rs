@@ -44,6 +44,7 @@ mod filter;
 pub(super) mod gpus;
 pub(crate) mod history;
 pub(crate) mod idle;
+pub(crate) mod last_lines;
 mod logs;
 pub(super) mod lookup;
 mod member_logs;
@@ -221,6 +222,8 @@ impl v1::job_service_server::JobService for JobApi {
         if let Some(leading) = self.0.leader.leading() {
             leading.add_step_usage(&view, &job, &mut answer.steps);
         }
+        let failed = lookup::failed_indexes(self.0.log.replica.archive(), &view, &job);
+        answer.failed_indexes = failed.take(1_000).collect();
         let story = lookup::story(self.0.log.replica.archive(), job.id)?;
         answer.events = story.iter().map(|event| seen.event(&job, event)).collect();
         Ok(view.answer(answer))
@@ -368,6 +371,10 @@ impl v1::job_service_server::JobService for JobApi {
         let seen = Seen { view: &view, principal: &principal };
         let job = self.find(&seen, &request.id)?;
         logs::authorize(&self.0, &seen, &job)?;
+        if request.last_lines {
+            let lines = Box::pin(last_lines::read(&self.0, &view, &job)).await;
+            return Ok(Response::new(Box::pin(futures::stream::iter(lines.into_iter().map(Ok)))));
+        }
         if job.members.is_some() || (job.spec.is_replica() && request.step.is_some()) {
             return Ok(Response::new(member_logs::read(&self.0, &seen, job.whole(), request)?));
         }

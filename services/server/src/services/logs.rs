@@ -1,7 +1,8 @@
 //! Reads task logs by merging the streams from each task's node into one response.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
+use futures::StreamExt as _;
 use rowen_api::v1;
 use rowen_raft::task;
 use rowen_state::{Cluster, model::NodeId};
@@ -22,6 +23,8 @@ use crate::{
 const QUEUE: usize = 256;
 /// Most tasks whose logs one call reads.
 const TOGETHER: usize = 1_024;
+
+type Line = Result<v1::LogLine, Status>;
 
 /// One task's log.
 pub(super) struct Source {
@@ -49,14 +52,53 @@ pub(super) fn read(
     let permits = sources.iter().map(|one| server.limits.take(Limited::Logs(one.node), principal));
     let permits = permits.collect::<Result<Vec<Permit>, Status>>()?;
     let (sender, receiver) = mpsc::channel(QUEUE);
+    // A log that is followed can be silent for long, so the others cannot wait for it.
+    let is_merged = sources.len() > 1 && sources.iter().all(|source| !source.request.follow);
+    let mut queues = Vec::new();
     for (source, permit) in sources.into_iter().zip(permits) {
-        let (server, sender) = (server.clone(), sender.clone());
+        let (server, mut sender) = (server.clone(), sender.clone());
+        if is_merged {
+            let queue;
+            (sender, queue) = mpsc::channel(QUEUE);
+            queues.push(queue);
+        }
         task::spawn(async move {
             let _permit = permit;
             follow(&server, source, &sender).await;
         });
     }
+    if is_merged {
+        task::spawn(async move {
+            tokio::select! {
+                () = merge(queues, &sender) => {}
+                () = sender.closed() => {}
+            }
+        });
+    }
     Ok(answers(receiver))
+}
+
+/// Sends the lines of several logs in the order of their times.
+async fn merge(mut queues: Vec<mpsc::Receiver<Line>>, merged: &mpsc::Sender<Line>) {
+    let (mut heads, mut empty) = (BTreeMap::new(), Vec::from_iter(0..queues.len()));
+    loop {
+        while let Some(at) = empty.pop() {
+            let line = queues[at].recv().await;
+            heads.extend(
+                line.map(|line| ((line.as_ref().map_or(0, |line| line.unix_ms), at), line)),
+            );
+        }
+        let Some(((_, at), line)) = heads.pop_first() else { return };
+        empty.push(at);
+        let _ = merged.send(line).await;
+    }
+}
+
+/// Reads one short log for the replica itself.
+pub(super) async fn collect(server: &Server, source: Source) -> Vec<v1::LogLine> {
+    let (sender, receiver) = mpsc::channel(QUEUE);
+    let lines = answers(receiver).filter_map(|line| std::future::ready(line.ok())).collect();
+    tokio::join!(async move { follow(server, source, &sender).await }, lines).1
 }
 
 pub(super) fn check_count(count: usize) -> Result<(), Status> {
@@ -77,10 +119,7 @@ pub(super) fn check_stream(stream: &str) -> Result<(), Status> {
 
 /// What a client gets when an agent's stream ends while its log is read. If this replica still leads, only this log
 /// ends, with a line that says so. If it does not, the client gets an error that names the leader, and reads on there.
-fn broken_off(
-    server: &Server,
-    line: impl Fn(&str, &[u8]) -> Result<v1::LogLine, Status>,
-) -> Result<v1::LogLine, Status> {
+fn broken_off(server: &Server, line: impl Fn(&str, &[u8]) -> Line) -> Line {
     if server.log.replica.leadership().borrow().ready {
         return unreadable(line, "the connection to the agent broke off; read the log again");
     }
@@ -88,20 +127,13 @@ fn broken_off(
 }
 
 /// The line that explains why a log cannot be read.
-fn unreadable(
-    line: impl Fn(&str, &[u8]) -> Result<v1::LogLine, Status>,
-    failure: &str,
-) -> Result<v1::LogLine, Status> {
+fn unreadable(line: impl Fn(&str, &[u8]) -> Line, failure: &str) -> Line {
     let line = line("rowen", format!("rowen: {failure}").as_bytes())?;
     Ok(v1::LogLine { failure: failure.into(), ..line })
 }
 
 /// Sends the lines of one log, until it ends or the client has gone.
-async fn follow(
-    server: &Server,
-    source: Source,
-    lines: &mpsc::Sender<Result<v1::LogLine, Status>>,
-) {
+async fn follow(server: &Server, source: Source, lines: &mpsc::Sender<Line>) {
     let line = |stream: &str, text: &[u8]| {
         Ok(v1::LogLine {
             rank: source.number,
@@ -112,6 +144,7 @@ async fn follow(
             gap: None,
             replica: String::new(),
             failure: String::new(),
+            unix_ms: 0,
         })
     };
     let leading = server.leader.leading();
@@ -139,6 +172,11 @@ async fn follow(
         if !chunk.error.is_empty() {
             let _ = lines.send(unreadable(line, &chunk.error)).await;
         }
+        let mut times = chunk.unix_ms.iter().copied();
+        let mut line = |stream: &str, text: &[u8]| {
+            let unix_ms = times.next().unwrap_or(0);
+            line(stream, text).map(|line| v1::LogLine { unix_ms, ..line })
+        };
         if let Some(gap) = chunk.gap {
             let line = line(&chunk.stream, b"").map(|line| v1::LogLine { gap: Some(gap), ..line });
             if lines.send(line).await.is_err() {

@@ -161,6 +161,24 @@ fn key_tenant(
     }
 }
 
+/// Warnings about the models that a personal key's team cannot call.
+fn unreachable_models(view: &Cluster, key: &ApiKey) -> Vec<String> {
+    let Some(team) = key.team.as_ref().map(|team| team.name()) else { return Vec::new() };
+    if !TeamModels::serve(view, team, None) {
+        return vec![format!(
+            "no model is open to team {team} yet; an operator opens one with `serve.teams` in its filler"
+        )];
+    }
+    let is_closed = |name: &&String| {
+        let model = TeamModels::resolve(view, name);
+        !TeamModels::teams(view, model).is_empty() && !TeamModels::serve(view, team, Some(model))
+    };
+    let closed = key.models.iter().filter(is_closed);
+    closed
+        .map(|name| format!("team {team} cannot call {name}; choose another team with --team"))
+        .collect()
+}
+
 /// A warning if a scheduled price ends a withdrawal.
 fn sold_again(view: &Cluster, withdrawal: &TokenPrice) -> Option<String> {
     let later =
@@ -312,16 +330,9 @@ impl v1::model_service_server::ModelService for ModelApi {
                 id = key.id.0
             )));
         };
-        let team = key.team.as_ref().map(|team| team.name());
-        let warning = team.filter(|team| !TeamModels::serve(&self.0.log.view(), team, None)).map(|team| {
-            format!("no model is open to team {team} yet; an operator opens one with `serve.teams` in its filler")
-        });
+        let warnings = unreachable_models(&self.0.log.view(), &key);
         let key = Some(convert::key_to_proto(&key, now_ms));
-        Ok(Response::new(v1::CreatedKey {
-            key,
-            secret: secret.text,
-            warnings: Vec::from_iter(warning),
-        }))
+        Ok(Response::new(v1::CreatedKey { key, secret: secret.text, warnings }))
     }
 
     async fn list_keys(

@@ -64,7 +64,7 @@ impl v1::teams_service_server::TeamsService for TeamsApi {
             }));
             warnings.extend(guarantees::excess(&self.0.log.view()));
         }
-        answer.get_mut().warnings = warnings;
+        answer.get_mut().warnings.extend(warnings);
         Ok(answer)
     }
 
@@ -110,11 +110,12 @@ impl v1::teams_service_server::TeamsService for TeamsApi {
         let view = self.0.log.view();
         let stays =
             |user: &&String| Teams::of(&view).of_user(user).iter().any(|own| own.spec.name == team);
-        answer.get_mut().warnings = remove
-            .iter()
-            .filter(stays)
-            .map(|user| format!("{user} remains a member through a group"))
-            .collect();
+        answer.get_mut().warnings.extend(
+            remove
+                .iter()
+                .filter(stays)
+                .map(|user| format!("{user} remains a member through a group")),
+        );
         Ok(answer)
     }
 
@@ -164,12 +165,29 @@ impl TeamsApi {
         id: Option<RequestId>,
         command: TeamCommand,
     ) -> Result<Response<v1::TeamChanged>, Status> {
+        let before = self.0.log.view();
         let index = self.0.log.propose(by, id, Command::Team(command)).await?.index;
         if by.rehearsal.is_none() {
             self.0.log.caught_up(index).await?;
         }
-        Ok(Response::new(v1::TeamChanged { index, warnings: Vec::new() }))
+        let warnings = Vec::from_iter(revoked_keys(&before, &self.0.log.view()));
+        Ok(Response::new(v1::TeamChanged { index, warnings }))
     }
+}
+
+/// A warning about the personal keys that have ended with a membership.
+fn revoked_keys(before: &Cluster, after: &Cluster) -> Option<String> {
+    let (old, new) = (before.commerce().keys(), after.commerce().keys());
+    let owners = new.changed_since(old).into_iter().filter_map(|id| {
+        let was_valid = old.get(id).filter(|key| key.team.is_some() && key.revoked_ms.is_none())?;
+        new.get(id)
+            .is_none_or(|key| key.revoked_ms.is_some())
+            .then_some(was_valid.member.as_deref()?)
+    });
+    let owners = Vec::from_iter(owners.collect::<BTreeSet<_>>());
+    (!owners.is_empty()).then(|| {
+        format!("this revoked API keys of {}; their unfinished batches fail", owners.join(", "))
+    })
 }
 
 /// Stores the groups of a user without a tenant, if they have changed or were last confirmed a day ago. Of too many,

@@ -80,6 +80,8 @@ pub struct Control {
     pub shares_logs: Since<8, bool>,
     /// How long each attempt may leave its GPUs idle before the queue's idle limits begin to count.
     pub idle_start_ms: Since<8, u64>,
+    /// Each worker has a port of its own.
+    pub has_port: Since<8, bool>,
 }
 
 /// A signal that precedes SIGTERM.

@@ -112,7 +112,7 @@ pub struct Task {
     pub phase: TaskPhase,
     /// When it entered this phase.
     pub since_ms: u64,
-    /// The port on which an instance serves.
+    /// The port on which an instance serves, or that a job has asked for.
     pub port: Option<u16>,
     /// Whether its GPUs have been released.
     pub released: bool,

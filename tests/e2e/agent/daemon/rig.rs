@@ -287,6 +287,7 @@ pub(crate) fn config(dir: &Path, server: &str) -> Config {
         cpusets: false,
         systemd_scope: None,
         // This runtime only exports the image and the GPUs as variables.
+        task_ports: None,
         container_runtime: Some(Runtime {
             name: "env".to_string(),
             lines: vec!["env IMAGE={image} GPUS={gpus}".to_string(), "{command}".to_string()],

@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeMap,
     fs::{self, File},
-    os::unix::fs::MetadataExt,
+    os::unix::fs::{MetadataExt, PermissionsExt},
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -23,6 +23,8 @@ use crate::user;
 
 /// The start of a directory's validator.
 const PREFIX: &str = "directory-";
+/// A smaller file is read from its source sooner than a peer is found.
+const SHARED_BYTES: u64 = 1 << 20;
 const READABLE_BY_ALL: u32 = 0o004;
 
 /// A directory's files, by their relative paths.
@@ -49,7 +51,12 @@ impl Listing {
                     "it has more than {} files and directories",
                     hub::MAX_FILES
                 );
-                if entry.file_type()?.is_dir() {
+                let is_link = entry.file_type()?.is_symlink();
+                ensure!(
+                    !is_link || entry.path().exists(),
+                    "{path:?} is a broken link, or links to its own parent"
+                );
+                if entry.path().is_dir() {
                     pending.extend((entry.file_name() != ".git").then_some(path));
                     continue;
                 }
@@ -114,7 +121,7 @@ impl Cache {
             let file = open_as(self.reader.clone(), listing.clone(), name.clone()).await?;
             let download = Download {
                 source: Source::Path(from, Some(&file)),
-                route: Some(&route),
+                route: Some(&route).filter(|_| stamp.size_bytes() >= SHARED_BYTES),
                 name,
                 size_bytes: stamp.size_bytes,
                 checksum: None,
@@ -123,6 +130,10 @@ impl Cache {
                 target: claim.partial().join(&partial_name),
             };
             download.run(claim).await.with_context(|| name.clone())?;
+            if file.metadata()?.mode() & 0o100 != 0 {
+                tokio::fs::set_permissions(&download.target, PermissionsExt::from_mode(0o500))
+                    .await?;
+            }
             moves.push((partial_name, name.clone()));
         }
         Ok(Some(claim.run(move |claim| hub::assemble(claim, moves)).await?))

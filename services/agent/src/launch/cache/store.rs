@@ -302,9 +302,13 @@ impl Claim {
 
     /// Atomically turns a finished file or directory in [`Claim::partial`] into the entry.
     pub(super) fn publish(&self, finished: &Path) -> io::Result<()> {
-        for (file, _) in files(finished)? {
-            fs::set_permissions(&file, Permissions::from_mode(0o444))?;
-            sync_parent(&file)?;
+        let mut synced = BTreeSet::new();
+        for (file, metadata) in files(finished)? {
+            let mode = if metadata.mode() & 0o100 == 0 { 0o444 } else { 0o555 };
+            fs::set_permissions(&file, Permissions::from_mode(mode))?;
+            if synced.insert(file.parent().map(Path::to_owned)) {
+                sync_parent(&file)?;
+            }
         }
         let _disk = self.store.lock();
         fs::rename(finished, self.store.path(&self.key))?;

@@ -2,7 +2,7 @@
 
 use std::{
     io,
-    net::{SocketAddr, TcpStream, ToSocketAddrs as _},
+    net::TcpStream,
     os::{
         fd::{AsFd as _, AsRawFd as _, BorrowedFd, OwnedFd},
         unix::{net::UnixStream, process::CommandExt as _},
@@ -21,11 +21,11 @@ use nix::{
         socket::{Shutdown, shutdown},
         termios::{InputFlags, OutputFlags, SetArg, tcgetattr, tcsetattr},
     },
-    unistd::{Uid, fchown, setsid, write},
+    unistd::{Uid, fchown, getppid, setsid, write},
 };
 use rowen_api::v1::Terminal;
 
-use super::{affinity, pipe::Pipe};
+use super::{affinity, listeners, pipe::Pipe};
 use crate::{
     shim::{
         children::{command_for, open_logs},
@@ -93,19 +93,13 @@ impl Task {
         Ok(task)
     }
 
-    /// Connects to a port on this node. The socket belongs to the job's user, so the node's firewall rules for that user
+    /// Connects to a port of the task. The socket belongs to the job's user, so the node's firewall rules for that user
     /// apply.
-    pub(super) fn connect(spec: &Spec, node_addr: &str, port: u32) -> Result<Task, String> {
+    pub(super) fn connect(spec: &Spec, port: u32) -> Result<Task, String> {
+        let address = u16::try_from(port).map_err(io::Error::other);
+        let address = address.and_then(|port| listeners::address(getppid().as_raw(), port));
         let connect = || {
-            let port = u16::try_from(port).map_err(io::Error::other)?;
-            let addrs = ["127.0.0.1", "::1", node_addr]
-                .into_iter()
-                .flat_map(|host| (host, port).to_socket_addrs());
-            let connect = |addr: SocketAddr| TcpStream::connect_timeout(&addr, CONNECT_LIMIT).ok();
-            let stream = addrs
-                .flatten()
-                .find_map(connect)
-                .ok_or_else(|| io::Error::other("nothing is listening"))?;
+            let stream = TcpStream::connect_timeout(&address?, CONNECT_LIMIT)?;
             stream.set_nodelay(true)?;
             let (input, output) = (Pipe::new(stream.try_clone()?)?, Pipe::new(stream)?);
             Ok(Task { input: Some(input), outputs: [Some(output), None], ..Task::default() })

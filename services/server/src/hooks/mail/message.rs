@@ -84,8 +84,17 @@ impl Message {
             subject += &format!(", {label} time {time}");
             variables.push((variable, time));
         }
-        let warning = job.idle_warning.as_deref().filter(|_| mail.event == MailEvent::Idle);
-        if let Some(note) = warning.and_then(|warning| warning.note()) {
+        let rows =
+            (mail.event == MailEvent::Idle).then(|| [job].into_iter().chain(view.tasks_of(job.id)));
+        let warned = rows
+            .into_iter()
+            .flatten()
+            .find_map(|row| Some((row, row.idle_warning.as_deref()?.note()?)));
+        if let Some((job, note)) = warned {
+            subject += &job
+                .part_name()
+                .filter(|_| job.id != mail.job)
+                .map_or(String::new(), |part| format!(", task {part}"));
             let words = Words::new(view, Reader::Tenant(&job.spec.tenant));
             subject += &format!(", {}", words.event(Some(job), &note).sentence);
         }

@@ -121,7 +121,9 @@ pub(crate) fn batch_to_proto(view: &Cluster, batch: &Batch) -> v1::Batch {
     let micros = view.commerce().batch_rates(batch).picos(&batch.used) / 1_000_000;
     v1::Batch {
         id: format!("batch_{:032x}", batch.id),
-        tenant: batch.tenant.clone(),
+        tenant: (view.commerce().key_of_person(&batch.tenant))
+            .and_then(|key| key.member.0.clone())
+            .unwrap_or_else(|| batch.tenant.clone()),
         key: batch.key.0,
         model: batch.input.model.clone(),
         endpoint: batch.input.endpoint.clone(),

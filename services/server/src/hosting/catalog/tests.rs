@@ -10,7 +10,8 @@ use rowen_state::{
     },
     model::{FillerId, NodeId},
     scheduler::{
-        fillers::{FillerSpec, Serve},
+        fillers::Serve,
+        jobs::FillerSpec,
         nodes::{Allocation, Liveness, TaskPhase, Vouching},
     },
 };

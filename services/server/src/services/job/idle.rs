@@ -1,6 +1,6 @@
 //! Shows a caller the idle jobs that `leader/idle.rs` finds, and the jobs that a stricter idle limit would cancel.
 
-use std::cmp::Reverse;
+use std::{cmp::Reverse, collections::BTreeSet};
 
 use rowen_api::v1;
 use rowen_state::{Cluster, scheduler::jobs::IdleReport};
@@ -18,6 +18,11 @@ const MAX_LISTED: usize = 1_000;
 pub(crate) fn list(seen: &Seen<'_>, leading: &Leading, min_idle_ms: u64) -> v1::IdleJobs {
     let mut all =
         find(seen.view, leading, if min_idle_ms == 0 { DEFAULT_MIN_IDLE_MS } else { min_idle_ms });
+    // A job that its queue has warned is listed however short its idle time is.
+    let listed: BTreeSet<_> = all.iter().map(|one| one.job.id).collect();
+    let is_warned =
+        |one: &Idle<'_>| one.job.idle_warning.is_some() && !listed.contains(&one.job.id);
+    all.extend(find(seen.view, leading, 1).into_iter().filter(is_warned));
     all.retain(|one| seen.has(one.job));
     all.sort_by_key(|one| Reverse(one.idle_ms.saturating_mul(one.idle_gpus.into())));
     let jobs =

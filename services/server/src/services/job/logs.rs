@@ -151,6 +151,7 @@ pub(super) fn read_log(
         stream: request.stream.clone(),
         follow: request.follow && !gang.state.ended(),
         tail_lines: request.tail_lines,
+        since_unix_ms: request.since_unix_ms,
         pieces: request.pieces,
         gaps: request.gaps,
         gpu_span_ms: 0,

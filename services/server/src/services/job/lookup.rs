@@ -3,6 +3,7 @@
 
 use rowen_api::v1;
 use rowen_raft::Archive;
+use rowen_state::scheduler::jobs::JobState;
 use rowen_state::{
     Cluster,
     model::{JobId, codec},
@@ -135,6 +136,24 @@ pub(super) fn task(
     let id = archived(archive, &Cluster::task_key(array.id, index))?;
     let ended = id.map(|id| known(archive, view, id)).transpose()?.flatten();
     Ok(ended.or_else(|| view.task_without_row(array, index)))
+}
+
+/// The indexes of an array's failed tasks. Any other job has none.
+pub(super) fn failed_indexes<'a>(
+    archive: &'a Archive,
+    view: &'a Cluster,
+    job: &'a Job,
+) -> impl Iterator<Item = u32> + 'a {
+    let counts = view.task_counts(job).unwrap_or_default();
+    // The array itself does not distinguish failed from canceled tasks.
+    let has_failed = move |index: &u32| {
+        let row = || task(archive, view, job, *index).ok().flatten();
+        counts.cancelled == 0 || row().is_some_and(|row| row.state == JobState::Failed)
+    };
+    let unsuccessful = job.array.iter().flat_map(|array| {
+        array.spec.indexes().filter(|index| array.outcome(*index) == Some(false))
+    });
+    unsuccessful.filter(has_failed).take(counts.failed as usize)
 }
 
 /// The job with that id, if the caller may see it. `text` is what the caller asked for, and stands in the error.
