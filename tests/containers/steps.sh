@@ -8,11 +8,11 @@ printf 'bob:x:4003:4003::%s:/bin/sh\n' $work/bob >>/etc/passwd
 echo bob:x:4003: >>/etc/group
 echo bob:400000:65536 | tee -a /etc/subuid >>/etc/subgid
 install -d -m 700 -o bob bob /run/user/4003
-install -d -m 777 data
+install -d -m 777 shared
 for name in sbatch srun; do ln -s rowen bin/$name; done
 trap '(($? == 0)) || tail -n 20 $work/{n1.log,ann/*.out}' EXIT
 
-registry=127.0.0.1:15501
+registry=127.0.0.1:15501 manifest=application/vnd.docker.distribution.manifest.v2+json
 htpasswd -Bbc passwords ann secret 2>/dev/null
 cat >registry.yaml <<END
 version: 0.1
@@ -29,7 +29,7 @@ blob() {
   digest=sha256:$(sha256sum <"$2" | cut -c -64)
   place=$(call -X POST -w '%header{location}' http://$registry/v2/lab/train/blobs/uploads/)
   call -T "$2" "$place&digest=$digest"
-  printf '{"mediaType": "application/vnd.oci.image.%s", "digest": "%s", "size": %s}' "$1" "$digest" "$(stat -c %s "$2")"
+  printf '{"mediaType": "application/vnd.docker.%s", "digest": "%s", "size": %s}' "$1" "$digest" "$(stat -c %s "$2")"
 }
 # push VERSION: moves the tag to a new image.
 push() {
@@ -37,13 +37,13 @@ push() {
   echo "$1" >image/etc/version
   tar -C image -c . | tee layer.tar | gzip >layer.tgz
   cat >config.json <<END
-{"architecture": "$(dpkg --print-architecture)", "os": "linux",
+{"architecture": "$(dpkg --print-architecture)", "os": "linux", "history": [{"created": "2026-01-01T00:00:00Z"}],
  "rootfs": {"type": "layers", "diff_ids": ["sha256:$(sha256sum <layer.tar | cut -c -64)"]},
  "config": {"WorkingDir": "/workspace", "Env": ["PATH=/bin", "SHARED=image", "OWN=image", "PYTORCH_VERSION=2"],
             "Entrypoint": ["/bin/sh", "-c", "echo banner; export ENTERED=yes; exec \"\$@\"", "entry"]}}
 END
-  call -X PUT -H 'Content-Type: application/vnd.oci.image.manifest.v1+json' http://$registry/v2/lab/train/manifests/new --data \
-    "{\"schemaVersion\": 2, \"config\": $(blob config.v1+json config.json), \"layers\": [$(blob layer.v1.tar+gzip layer.tgz)]}"
+  call -X PUT -H "Content-Type: $manifest" http://$registry/v2/lab/train/manifests/new --data \
+    "{\"schemaVersion\": 2, \"mediaType\": \"$manifest\", \"config\": $(blob container.image.v1+json config.json), \"layers\": [$(blob image.rootfs.diff.tar.gzip layer.tgz)]}"
 }
 downloads() { grep -c '"GET /v2/lab/train/blobs/sha256' registry.log; }
 push first
@@ -69,7 +69,7 @@ for user in ann bob; do tokens[$user]=$(rowen token create $user --role submitte
 # as USER COMMAND...
 as() {
   setpriv --reuid "$1" --regid "$1" --init-groups env -C "$work/$1" HOME="$work/$1" ROWEN_TLS=$work/trust ROWEN_TOKEN="${tokens[$1]}" \
-    ENROOT_ALLOW_HTTP=y ENROOT_RUNTIME_PATH="/run/user/$(id -u "$1")" SHARED=host HOST_ONLY=host "${@:2}"
+    PODMAN_IGNORE_CGROUPSV1_WARNING=1 ENROOT_ALLOW_HTTP=y ENROOT_RUNTIME_PATH="/run/user/$(id -u "$1")" SHARED=host HOST_ONLY=host "${@:2}"
 }
 step() { as ann srun --quiet --nodelist n1 --container-image "$image" "$@" 2>&1 | grep -v '^rowen: importing' | xargs; }
 
@@ -79,15 +79,15 @@ cat >job.sh <<END
 set -e
 srun --ntasks-per-node=2 --container-image=$image --container-name=train --container-writable \
   sh -c 'touch /workspace/rank-\$SLURM_LOCALID'
-srun --container-name=train --container-mounts=$work/data:/data sh -c 'echo \$OWN \$(ls /workspace) >/data/\$SLURM_JOB_ID-\$SLURM_NODEID'
+srun --container-name=train --container-mounts=$work/shared:/data sh -c 'echo \$OWN \$(ls /workspace) >/data/\$SLURM_JOB_ID-\$SLURM_NODEID'
 srun --container-image=$image --container-name=train sh -c 'touch /data/waits; until [ -e /data/go ]; do sleep 0.2; done'
 END
 job=$(as ann sbatch --parsable $work/job.sh)
-await waits ls data
-check "later steps find the files of all earlier tasks" "image rank-0 rank-1 image rank-0 rank-1" "$(cat data/"$job"-? | xargs)"
+await waits ls shared
+check "later steps find the files of all earlier tasks" "image rank-0 rank-1 image rank-0 rank-1" "$(cat shared/"$job"-? | xargs)"
 check "exec enters the container" "rank-0 rank-1" "$(as ann rowen exec "$job" --rank 1 --container-name train -- ls /workspace 2>&1 | xargs)"
 check "an unknown name is refused" 1 "$(as ann rowen exec "$job" --container-name other -- true 2>&1 | grep -c 'no container named other')"
-touch data/go
+touch shared/go
 await '"state": "completed"' rowen job show "$job" -o json
 await '^0$' sh -c 'find n?.dir/tasks -name .containers | wc -l'
 before=$(downloads)

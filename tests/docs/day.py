@@ -15,7 +15,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 sys.path.append(str(ROOT))
-from dev.testbed import ROWEN, Cluster, check, run, wait
+from dev.testbed import ROWEN, Cluster, check, run
 from dev.testbed.machines import isolate
 
 JUPYTER = "jupyterlab==4.4.5"
@@ -99,14 +99,14 @@ def main():
         run("install", "-d", "-o", 4001, "-g", 4001, home)
         (home / ".venv").symlink_to(VENV)
         (home / "train.py").write_text(TRAIN)
-        cluster.start("replica", *cluster.prepare_replica("replica", cluster.addresses[0]))
+        cluster.start("replica", *cluster.prepare_replica("replica", cluster.addresses[0], "join_tokens = true\n"))
         nodes = {"names": "n[1-2]", "gpu": {"model": "H100", "count": 8, "memory_mib": 81920}, "cpus": 32, "memory_mib": 262144}
         cluster.run("fabric", "set", cluster.write("fabric.json", {"nodes": [nodes]}))
         for node in ("n1", "n2"):
             cluster.start(node, *cluster.prepare_agent(node, 8))
-        cluster.start("login", "login-node", "--server", cluster.addresses[0], "--tls", cluster.certificate("login", "login1"))
+        cluster.start("login", "login-node", "--dir", "login", ROWEN_JOIN_TOKEN=cluster.run("join-token", "create", "--role", "login"))
         cluster.run("cluster", "wait", "--nodes", 2)
-        wait("the login node", Path("/run/rowen-login/socket").exists, 60)
+        cluster.until("the login node", Path("/run/rowen-login/socket").exists)
         follow(Researcher(home, {"PATH": f"{directory}:/usr/bin:/bin", "HOME": str(home), "USER": "ann"}), cluster)
     print("The guide works.")
 
