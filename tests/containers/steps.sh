@@ -101,6 +101,9 @@ writes='touch /workspace/new 2>/dev/null && echo yes || echo no'
 check "--container-writable" "yes no" "$(step --container-remap-root --container-writable sh -c "$writes") $(step --container-readonly sh -c "$writes")"
 check "--container-entrypoint" "banner yes, no" \
   "$(step --container-entrypoint --container-entrypoint-log sh -c 'echo $ENTERED'), $(step sh -c 'echo ${ENTERED-no}')"
+text=$'"a\\n\nOWN=b"\n'
+check "a variable keeps its lines and quotes" "$(printf %s "$text" | md5sum | xargs) image" "$(TEXT=$text step sh -c 'printf %s "$TEXT" | md5sum; echo $OWN')"
+check "a mount without a target" found "$(step --container-mounts=. sh -c "test -e $work/ann/.config && echo found")"
 variables='echo $PWD $SHARED $HOST_ONLY'
 if [[ $runtime == enroot ]]; then
   check "the defaults of Pyxis" "/workspace image host 0" "$(step sh -c "$variables \$RANK")"
@@ -108,6 +111,8 @@ if [[ $runtime == enroot ]]; then
     "$(step --container-env SHARED --container-workdir /etc --container-entrypoint sh -c "$variables")"
   check "the same in a batch script" "/workspace host host" \
     "$(as ann sbatch --wait --output batch.out --container-image "$image" --container-env SHARED --wrap "$variables" >/dev/null; xargs <ann/batch.out)"
+  meet='touch /workspace/$SLURM_LOCALID /tmp/$SLURM_LOCALID; until ls /workspace/0 /workspace/1 /tmp/0 /tmp/1 >/dev/null 2>&1; do sleep 0.1; done; echo met'
+  check "the tasks of a writable step share their files" "met met" "$(step --time 1 --ntasks 2 --container-writable sh -c "$meet")"
   check "--no-container-mount-home" "hidden" "$(step --no-container-mount-home sh -c "test -e $work/ann/.config || echo hidden")"
   head -c 9M /dev/urandom >image/large
   push second

@@ -234,6 +234,8 @@ impl Container {
                     .to_owned(),
             );
         }
+        let enters = runtime.lines.iter().any(|line| line.contains("--rc={enter}"));
+        let env = &if enters { escaped(env) } else { env.clone() };
         let (mut words, mut outer) = (Vec::new(), env.clone());
         if self.has_pyxis_defaults() {
             let names = passed(env).map(|(name, _)| name.as_str()).filter(|name| self.yields(name));
@@ -306,7 +308,9 @@ impl Container {
             let mount = |mount: &String| {
                 let mut parts = mount.splitn(3, ':');
                 let source = parts.next().unwrap_or_default();
-                let target = parts.next().unwrap_or(source);
+                let own =
+                    place.dir.join(source).components().collect::<PathBuf>().display().to_string();
+                let target = parts.next().unwrap_or(&own);
                 let is_read_only = parts.any(|flags| flags.split('+').any(|flag| flag == "ro"));
                 let mode = if is_read_only { "ro" } else { "rw" };
                 let values = [("source", source), ("target", target), ("mode", mode)];
@@ -332,6 +336,20 @@ impl Container {
         }
         vec![once]
     }
+}
+
+/// Escapes the values that enroot would cut at a line break or strip of their quotes. [`Place::enter`] restores them.
+fn escaped(env: &Env) -> Env {
+    let (mut all, mut names) = (env.clone(), Vec::new());
+    for (name, value) in
+        passed(env).filter(|(_, value)| value.contains('\n') || value.starts_with(['"', '\'']))
+    {
+        let value = value.replace('\\', r"\\").replace('\n', r"\n");
+        all.insert(name.clone(), format!(".{value}."));
+        names.push(name.as_str());
+    }
+    all.extend((!names.is_empty()).then(|| ("ROWEN_ESCAPED".to_owned(), names.join(" "))));
+    all
 }
 
 /// The variables that reach the container through the runtime's environment.

@@ -5,7 +5,7 @@ use std::{fs, path::Path};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
-use super::group::Group;
+use super::{client::Client, group::Group};
 use crate::rig::{shared, text, wait, write_script};
 
 fn texts(lines: &Value) -> Vec<&str> {
@@ -43,6 +43,24 @@ fn a_failure_is_explained_by_the_last_lines_of_its_worker() {
     assert!(text(&since.stderr).ends_with(&format!("{last:.3} 1: 42 is wrong\n")));
     assert_eq!(log(&group, &[&job, "--since", "0s"]), json!([]));
 
+    let long = group.submit(&["--", "printf", "%070000d\\n", "1"]);
+    group.wait_state(&long, "completed");
+    assert_eq!(group.ok(&["logs", &long]).trim_end().len(), 70_000);
+
+    let twice = group.submit(&[
+        "--hold",
+        "--restarts",
+        "1",
+        "--",
+        "sh",
+        "-c",
+        "echo $ROWEN_ATTEMPT; exit 1",
+    ]);
+    let mut follower = Client::start(&group, &["logs", &twice, "--follow", "--stdout"]);
+    group.ok(&["job", "release", &twice]);
+    assert_eq!([follower.line(), follower.line()], ["1", "2"]);
+    assert_eq!(follower.code(), 0);
+
     let array = "echo task-$((SLURM_ARRAY_TASK_ID + 100)); exit $((SLURM_ARRAY_TASK_ID % 2))";
     let array = group.submit(&["--array", "1-4%1", "--", "sh", "-c", array]);
     group.wait_state(&array, "failed");
@@ -54,7 +72,7 @@ fn a_failure_is_explained_by_the_last_lines_of_its_worker() {
     group.end_agent("n1", Signal::SIGTERM);
     let shown = group.json(&["job", "show", &job]);
     let lines = texts(&shown["last_lines"]);
-    assert_eq!((lines.len(), lines[0], lines[19]), (20, "12", "42 is wrong"));
+    assert_eq!((lines.len(), lines[0], lines[1], lines[19]), (20, "warning", "13", "42 is wrong"));
     assert!(matches!(&stored("42 is wrong")[..], [file] if file.contains("/last-lines/")));
     assert_eq!(stored("task-103"), [""; 0]);
     let shown = group.ok(&["job", "show", &array]);

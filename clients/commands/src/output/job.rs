@@ -239,7 +239,7 @@ pub(crate) fn with_last_lines(page: Printable, job: &JobView, lines: &[LogLineVi
         false => label(job),
     };
     let title = format!("Last lines of worker {rank} on {node}, from `rowen logs {part}`:");
-    let lines = lines.iter().map(|line| format!("  {}", line.text));
+    let lines = lines.iter().map(|line| format!("  {}", line.text.replace('\t', "    ")));
     paragraphs([page, Printable::lines([title].into_iter().chain(lines))])
 }
 

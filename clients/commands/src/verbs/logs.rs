@@ -1,11 +1,13 @@
 //! `job logs` and `filler logs`: print task logs. The tasks' standard error is written to this command's standard
 //! error.
 
+use rowen_views::has_ended;
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
+use rowen_api::v1::Job;
 use rowen_api::v1::{
     GetJobRequest, JobSpec, JobState, LogGap, LogLine, ReadInstanceLogsRequest, ReadLogsRequest,
     RoleSpec,
@@ -28,7 +30,7 @@ pub(crate) struct LogsArgs {
     /// Print only the log of the worker with this rank.
     #[arg(short = 'r', long, value_name = "N")]
     rank: Option<u32>,
-    /// Stream the logs until the job finishes.
+    /// Stream the logs until the job finishes, also through restarts.
     #[arg(short = 'f', long)]
     follow: bool,
     #[command(flatten)]
@@ -104,7 +106,8 @@ pub(super) async fn logs(session: &mut Session, args: LogsArgs) -> Outcome {
     let workers = job.spec.as_ref().map_or(1, most_workers);
     let runs_once =
         job.spec.as_ref().is_some_and(|spec| !spec.kind.is_empty()) && args.step.is_none();
-    let sink = args.part.sink(session, workers > 1 && args.rank.is_none() && !runs_once);
+    let has_prefix = workers > 1 && args.rank.is_none() && !runs_once;
+    let sink = args.part.sink(session, has_prefix);
     let id = if job.task_of.is_some() || job.replica_of.is_some() {
         args.id
     } else {
@@ -117,7 +120,7 @@ pub(super) async fn logs(session: &mut Session, args: LogsArgs) -> Outcome {
     if args.follow && (job.attempt == 0 || is_deferred) && job.array.is_none() {
         start::until_started(session, &id).await?;
     }
-    let request = ReadLogsRequest {
+    let mut request = ReadLogsRequest {
         id,
         rank: args.rank,
         follow: args.follow,
@@ -130,7 +133,25 @@ pub(super) async fn logs(session: &mut Session, args: LogsArgs) -> Outcome {
         since_unix_ms: args.part.since.unwrap_or(0),
         last_lines: false,
     };
-    read(session, Log::Job(request), sink).await
+    if !args.follow || args.attempt > 0 || args.step.is_some() {
+        return read(session, Log::Job(request), sink).await;
+    }
+    let (mut sink, mut attempt) = (sink, job.attempt.max(1));
+    loop {
+        let code = read(session, Log::Job(request.clone()), sink).await?;
+        let goes_on = |job: &Job| job.attempt > attempt && job.state() != JobState::Starting;
+        let is_settled = |job: &Job| has_ended(job.state()) || goes_on(job);
+        // A log that broke off has not shown its attempt to the end.
+        if code != ExitCode::from(DONE)
+            || !goes_on(&session.client.watch_until(&request.id, is_settled).await?)
+        {
+            return Ok(code);
+        }
+        attempt += 1;
+        (request.attempt, request.tail_lines) = (attempt, 0);
+        sink = args.part.sink(session, has_prefix);
+        sink.note(&format!("rowen: attempt {attempt} of job {} follows", request.id));
+    }
 }
 
 /// The last lines of the worker that has failed a job, or none if they cannot be read.

@@ -53,12 +53,9 @@ pub(super) async fn run(session: &mut Session, args: PortForwardArgs) -> Outcome
     let job: Arc<str> = if found.task_of.is_some() { job } else { found.id.to_string() }.into();
     let mut listeners = JoinSet::new();
     if args.ports.is_empty() {
-        let port = own_port(&mut session.client, &job, rank).await?;
-        // The server's log probably has a link with its own port, which then works here too.
-        let listener = match TcpListener::bind((args.listen, port)).await {
-            Ok(listener) => listener,
-            Err(_) => TcpListener::bind((args.listen, 0)).await.context("cannot listen")?,
-        };
+        own_port(&mut session.client, &job, rank).await?;
+        // If this machine is a node, the job's own number would take the port from its server.
+        let listener = TcpListener::bind((args.listen, 0)).await.context("cannot listen")?;
         line(&format!("Forwarding http://{}/ to job {job}.", listener.local_addr()?))?;
         listeners.spawn(accept(listener, session.cluster.clone(), job.clone(), rank, None));
     }

@@ -530,6 +530,16 @@ impl Reader<'_> {
                 "ignored: requires --container-image, because a container ends with its job",
             );
         }
+        let image = self.options.text("container-image").unwrap_or_default();
+        let is_host = image.split(':').next().is_some_and(|name| name.contains('.'))
+            && !image.contains(['/', '#'])
+            && ![".sqsh", ".sif"].iter().any(|end| image.ends_with(end));
+        if is_host && self.options.line("container-image") > 0 {
+            self.note(
+                "container-image",
+                "looks like a registry without an image; # starts a comment, so write \\#",
+            );
+        }
         self.options.container_options().map(drop)
     }
 }

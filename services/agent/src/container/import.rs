@@ -77,7 +77,11 @@ fn provide(uri: &str, enroot: &Program, dir: &Path) -> anyhow::Result<PathBuf> {
     let mut turn = None;
     if let Answer::Missing(lock) = &answer {
         // Another job of this user may be importing the same image.
-        turn.insert(File::open(lock)?).lock()?;
+        let turn = turn.insert(File::open(lock)?);
+        if turn.try_lock().is_err() {
+            tell("waiting for another import of yours on this node");
+            turn.lock()?;
+        }
         answer = ask()?;
     }
     if let Answer::Cached(file) = answer {

@@ -14,7 +14,7 @@ use anyhow::{Context as _, anyhow, bail, ensure};
 use serde::{Deserialize, Serialize};
 
 use super::{Container, Env, Place, import, program::Program};
-use crate::{core::LAUNCH_FAILED, json_file, user};
+use crate::{core::LAUNCH_FAILED, json_file, spec::Spec, user};
 
 /// The variable with the [`Plan`].
 pub(crate) const VARIABLE: &str = "ROWEN_CONTAINER_PLAN";
@@ -22,6 +22,9 @@ pub(crate) const VARIABLE: &str = "ROWEN_CONTAINER_PLAN";
 pub(super) const ERROR: &str = "rowen: container:";
 /// The directory of these files, in `ROWEN_TASK_DIR`.
 pub(crate) const FOLDER: &str = ".containers";
+/// The starts of the names of a named container's directories. `pyxis::ENROOT_CONFIG` has them too.
+const ROOT: &str = "rowen-root-";
+const TMP: &str = "rowen-tmp-";
 
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Plan {
@@ -59,6 +62,18 @@ pub(crate) fn is_needed(container: &Container, words: &[String]) -> bool {
 pub(crate) fn remove_all(task_dir: &Path) {
     let dirs = [task_dir.join(FOLDER), user::folder(task_dir).join(FOLDER)];
     tokio::task::spawn_blocking(move || dirs.map(fs::remove_dir_all));
+}
+
+/// Deletes the container that a step had to itself, if any.
+pub(crate) fn remove_of_step(spec: &Spec) {
+    let name = spec.container.as_ref().and_then(Container::name_of_step);
+    let Some((name, dir)) = name.zip(spec.processes[0].get("ROWEN_TASK_DIR")) else { return };
+    let paths = [ROOT, TMP].map(|start| Path::new(dir).join(FOLDER).join(format!("{start}{name}")));
+    let remove = || drop(paths.map(fs::remove_dir_all));
+    match &spec.user {
+        Some(user) => drop(user.sees(remove)),
+        None => remove(),
+    }
 }
 
 /// Returns only if the runtime could not be started.
@@ -109,9 +124,6 @@ fn runtime() -> anyhow::Result<Command> {
     }
     Ok(runtime)
 }
-
-/// The start of the name of a named container's directory.
-const ROOT: &str = "rowen-root-";
 
 /// Waits until no other process has locked the file, which is created if necessary.
 pub(super) fn lock(path: PathBuf) -> anyhow::Result<File> {

@@ -47,7 +47,11 @@ impl Program {
             let errors = String::from_utf8_lossy(&done.stderr);
             let last = errors.trim_end().lines().next_back().unwrap_or_default();
             // enroot reports no error if a registry with basic authentication refuses the request.
-            let advice = if last.starts_with("[INFO]") { "; check the image's name and your credentials" } else { "" };
+            let advice = if last.starts_with("[INFO]") {
+                "; check the image's name and your credentials"
+            } else {
+                ""
+            };
             bail!("`{} {}` failed: {last}{advice}", self.words[self.words.len() - 1], arguments[0]);
         }
         Ok(String::from_utf8_lossy(&done.stdout).trim().to_owned())

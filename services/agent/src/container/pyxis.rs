@@ -21,10 +21,14 @@ const WARNED: [(&str, &str); 8] = [
     ("unshare-uts", "--container-unshare=uts"),
 ];
 
+/// The start of the name of a container that ends with its step.
+const OF_STEP: &str = "rowen.step.";
+
 /// The variable with the names of the task's variables that the image's own values override.
 pub(super) const YIELDING: &str = "ROWEN_CONTAINER_ENV";
 
-/// enroot's configuration for these containers. It sets the variables that the image lacks, and PyTorch's ranks.
+/// enroot's configuration for these containers. It sets the variables that the image lacks, and PyTorch's ranks. The tasks
+/// of a named container share its `/tmp`, as they do in the one namespace that Pyxis creates.
 pub(crate) const ENROOT_CONFIG: &str = r#"environ() {
     local _name _image=$'\n'$(cat "$ENROOT_ROOTFS/etc/environment" 2>/dev/null)
     for _name in ${ROWEN_CONTAINER_ENV-}; do
@@ -32,6 +36,13 @@ pub(crate) const ENROOT_CONFIG: &str = r#"environ() {
     done
     if [[ $_image == *$'\n'PYTORCH_VERSION=* && -n ${SLURM_STEP_ID-} ]]; then
         printf 'RANK=%s\nLOCAL_RANK=%s\n' "${SLURM_PROCID-0}" "${SLURM_LOCALID-0}"
+    fi
+}
+mounts() {
+    local _tmp=${ENROOT_ROOTFS/\/rowen-root-/\/rowen-tmp-}
+    if [[ $_tmp != "$ENROOT_ROOTFS" ]] && grep -Eq '^tmpfs\s+/tmp\s' "$ENROOT_MOUNTS"; then
+        mkdir -p "$_tmp"
+        echo "${_tmp// /\\040} /tmp none x-create=dir,bind,rw,nosuid,nodev"
     fi
 }
 "#;
@@ -80,6 +91,19 @@ impl Container {
             self.mount(&home.display().to_string());
         }
         Ok(warnings)
+    }
+
+    /// Lets several tasks of a step write to one file system, as with Pyxis, by naming their container.
+    pub(crate) fn share_within_step(&mut self, number: u32) {
+        if self.has("writable") && self.has_pyxis_defaults() && self.values("name").next().is_none()
+        {
+            self.options.insert(format!("name={OF_STEP}{number}"));
+        }
+    }
+
+    /// The name that [`Container::share_within_step`] has chosen, if any.
+    pub(crate) fn name_of_step(&self) -> Option<&str> {
+        self.values("name").find(|name| name.starts_with(OF_STEP))
     }
 
     /// Whether the image names no file, and so can be in a registry.

@@ -56,6 +56,9 @@ pub(crate) fn spec_for(
         } else if !launch.slurm && !launch.working_dir.is_empty() && container.has("pyxis") {
             ".".clone_into(&mut container.dir);
         }
+        if let (Kind::Step(step), 2..) = (kind, spec.processes.len()) {
+            container.share_within_step(step.number);
+        }
         // Only the step that has asked for a new container objects to an existing one.
         if launch.container.is_empty() {
             container.options.remove("name-create");

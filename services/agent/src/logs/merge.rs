@@ -2,7 +2,7 @@
 
 use rowen_api::v1::{LogChunk, ReadLog};
 
-use super::reader::{Log, Part};
+use super::reader::{CHUNK_BYTES, Log, Part};
 
 /// A log, and the part of it that has been read but not sent.
 pub(super) struct Source {
@@ -95,7 +95,13 @@ pub(super) fn round<'a>(
             let chunk =
                 sources[at].take(if is_old { until_us.min(since_us - 1) } else { until_us });
             if !is_old && (request.gaps || chunk.gap.is_none()) {
-                return Some(LogChunk { read: request.read, ..chunk });
+                // A long line is cut at a character's boundary.
+                let is_cut = chunk.data.len() + 4 > CHUNK_BYTES && !chunk.data.ends_with(b"\n");
+                return Some(LogChunk {
+                    read: request.read,
+                    goes_on: is_cut && request.pieces,
+                    ..chunk
+                });
             }
         }
     })

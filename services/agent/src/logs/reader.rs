@@ -16,7 +16,7 @@ use super::times::Times;
 use crate::shim::{segments, sizes};
 
 /// The number of bytes in one read.
-const CHUNK_BYTES: usize = 64 * 1024;
+pub(super) const CHUNK_BYTES: usize = 64 * 1024;
 /// The maximum number of attempts to open the next segment. A fast writer can delete a segment before it is opened.
 const LOOKS: u32 = 100;
 

@@ -82,8 +82,10 @@ impl Times {
             left -= line.len() as u64;
             let last = end.saturating_sub(left + 1);
             loop {
-                while let Some((_, us)) = self.ahead.pop_front_if(|(offset, _)| *offset <= last) {
+                while let Some(&(_, us)) = self.ahead.front().filter(|(offset, _)| *offset <= last)
+                {
                     self.current_us = us;
+                    self.ahead.pop_front();
                 }
                 if !self.ahead.is_empty() || !has_more {
                     return self.current_us;

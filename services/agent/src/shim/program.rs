@@ -32,6 +32,11 @@ const CONFIG: &str = "pyxis.conf";
 /// the image's, which enroot has written to `/etc/rc` with the entry point. The script runs in the image's shell, and
 /// its errors imitate those of enroot.
 const ENTER_SCRIPT: &str = r#"fail() { echo "[ERROR] $*" >&2; exit 1; }
+for _name in ${ROWEN_ESCAPED-}; do
+    eval "_value=\$$_name"
+    case $_value in .*.) _value=$(printf %b "${_value#.}") && export "$_name=${_value%.}" ;; esac
+done
+unset ROWEN_ESCAPED
 if [ -n "${ROWEN_ENTRYPOINT-}" ]; then
     exec 9>&1
     [ -n "${ROWEN_ENTRYPOINT_LOG-}" ] || exec >/dev/null
@@ -132,7 +137,8 @@ pub(super) fn find(spec: &Spec, local: usize) -> Result<Program, StartError> {
             if let Some(missing) = spec.active_environment.as_ref().filter(|dir| !dir.is_dir()) {
                 let text = format!("the active environment {} does not exist on this node", missing.display());
                 // Another Python would start, and lack the environment's packages.
-                if file.is_err() || name.starts_with("python") {
+                let mut words = spec.command.iter().flat_map(|word| word.split_whitespace());
+ if file.is_err() || words.any(|word| word.starts_with("python")) {
                     return Err(StartError::Command(format!(
                         "{name}: {text}; create it on a file system that the nodes share, or deactivate it"
                     )));

@@ -33,12 +33,20 @@ pub(super) struct Source {
     node: NodeId,
     node_name: String,
     request: v1::ReadLog,
+    /// Whether the task has failed to launch, so that a missing log needs no explanation.
+    pub(super) may_be_missing: bool,
 }
 
 impl Source {
     /// The log that `request` describes, on that node.
     pub(super) fn new(view: &Cluster, number: u32, node: NodeId, request: v1::ReadLog) -> Source {
-        Source { number, node, node_name: convert::node_name(view, node), request }
+        Source {
+            number,
+            node,
+            node_name: convert::node_name(view, node),
+            request,
+            may_be_missing: false,
+        }
     }
 }
 
@@ -68,18 +76,22 @@ pub(super) fn read(
         });
     }
     if is_merged {
-        task::spawn(async move {
-            tokio::select! {
-                () = merge(queues, &sender) => {}
-                () = sender.closed() => {}
-            }
-        });
+        merge(queues, sender);
     }
     Ok(answers(receiver))
 }
 
-/// Sends the lines of several logs in the order of their times.
-async fn merge(mut queues: Vec<mpsc::Receiver<Line>>, merged: &mpsc::Sender<Line>) {
+/// Starts to send the lines of several logs in the order of their times.
+pub(super) fn merge(queues: Vec<mpsc::Receiver<Line>>, merged: mpsc::Sender<Line>) {
+    task::spawn(async move {
+        tokio::select! {
+            () = send_in_order(queues, &merged) => {}
+            () = merged.closed() => {}
+        }
+    });
+}
+
+async fn send_in_order(mut queues: Vec<mpsc::Receiver<Line>>, merged: &mpsc::Sender<Line>) {
     let (mut heads, mut empty) = (BTreeMap::new(), Vec::from_iter(0..queues.len()));
     loop {
         while let Some(at) = empty.pop() {
@@ -169,7 +181,7 @@ async fn follow(server: &Server, source: Source, lines: &mpsc::Sender<Line>) {
             let _ = lines.send(broken_off(server, line)).await;
             return;
         };
-        if !chunk.error.is_empty() {
+        if !chunk.error.is_empty() && !source.may_be_missing {
             let _ = lines.send(unreadable(line, &chunk.error)).await;
         }
         let mut times = chunk.unix_ms.iter().copied();

@@ -17,6 +17,7 @@ use super::{
     pmix::{self, Pmix},
     task::Task,
 };
+use crate::container::launcher;
 use crate::{
     env::HostLists,
     process,
@@ -37,7 +38,7 @@ pub(super) struct Group {
     pmi: Option<pmi::Server>,
     /// The PMIx server, until the last task has exited.
     pub(super) pmix: Option<Pmix>,
-    is_contained: bool,
+    contained_spec: Option<Spec>,
     /// Open only if the session does the job's work, so that `rowen exec` cannot hide a hang.
     progress: ProgressFile,
     lists: HostLists,
@@ -48,6 +49,7 @@ pub(super) struct Group {
 impl Drop for Group {
     fn drop(&mut self) {
         self.lists.delete();
+        self.contained_spec.iter().for_each(launcher::remove_of_step);
     }
 }
 
@@ -62,7 +64,7 @@ impl Group {
     ) -> Result<(), StartError> {
         self.lists = lists;
         self.lists.write().map_err(|error| format!("cannot write the host list: {error}"))?;
-        self.is_contained = spec.container.is_some();
+        self.contained_spec = spec.container.is_some().then(|| spec.clone());
         self.progress = log_dir.map(|_| ProgressFile::open(Path::new("."))).unwrap_or_default();
         let layout = launch.layout.clone().unwrap_or_default();
         let first: u32 = layout.tasks_per_node.iter().take(layout.node as usize).sum();
@@ -242,7 +244,7 @@ impl Group {
     }
 
     fn contained(&self) -> Vec<i32> {
-        if self.is_contained {
+        if self.contained_spec.is_some() {
             inside(&below(), self.tasks.first().and_then(|task| task.pid))
         } else {
             Vec::new()

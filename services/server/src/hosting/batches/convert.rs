@@ -112,6 +112,12 @@ pub(crate) fn file_to_proto(file: &BatchFile) -> v1::BatchFile {
     }
 }
 
+/// The tenant of a batch or a file, or else the owner of its personal key, in a form that no tenant's name has.
+pub(crate) fn owner_name(view: &Cluster, tenant: &str) -> String {
+    let person = view.commerce().key_of_person(tenant).and_then(|key| key.member.as_deref());
+    person.map_or_else(|| tenant.to_owned(), |name| format!("user/{name}"))
+}
+
 /// The result has no expected completion time.
 pub(crate) fn batch_to_proto(view: &Cluster, batch: &Batch) -> v1::Batch {
     let TokenCounts { requests, input_tokens, cached_tokens, output_tokens } = batch.used;
@@ -121,9 +127,7 @@ pub(crate) fn batch_to_proto(view: &Cluster, batch: &Batch) -> v1::Batch {
     let micros = view.commerce().batch_rates(batch).picos(&batch.used) / 1_000_000;
     v1::Batch {
         id: format!("batch_{:032x}", batch.id),
-        tenant: (view.commerce().key_of_person(&batch.tenant))
-            .and_then(|key| key.member.0.clone())
-            .unwrap_or_else(|| batch.tenant.clone()),
+        tenant: owner_name(view, &batch.tenant),
         key: batch.key.0,
         model: batch.input.model.clone(),
         endpoint: batch.input.endpoint.clone(),

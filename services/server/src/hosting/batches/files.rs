@@ -6,7 +6,7 @@ use rowen_api::v1;
 use rowen_state::{Cluster, commerce::batches::BatchFile, model::KeyId};
 use tonic::Status;
 
-use super::convert::{file_id, file_name, file_to_proto, not_found};
+use super::convert::{file_id, file_name, file_to_proto, not_found, owner_name};
 use crate::market::keys;
 
 /// The most expired files in one response.
@@ -85,7 +85,7 @@ pub(crate) fn list(
     let mut rest = view.commerce().batches().files.values().filter(|file| {
         Some(file.id) > after && is_owned(file, tenant) && view.now_ms() < file.expires_ms()
     });
-    let files = rest.by_ref().take(limit).map(shown).collect();
+    let files = rest.by_ref().take(limit).map(|file| shown(view, file)).collect();
     Ok(v1::ListStoredFilesResponse { files, has_more: rest.next().is_some() })
 }
 
@@ -97,17 +97,17 @@ pub(crate) fn find(
 ) -> Result<(u128, v1::StoredFile), Status> {
     let file =
         view.commerce().batches().files.get(file_id(id)?).filter(|file| is_owned(file, tenant));
-    file.map(|file| (file.id, shown(file))).ok_or_else(|| not_found(id))
+    file.map(|file| (file.id, shown(view, file))).ok_or_else(|| not_found(id))
 }
 
 fn is_owned(file: &BatchFile, tenant: &str) -> bool {
     tenant.is_empty() || file.tenant == tenant
 }
 
-fn shown(file: &BatchFile) -> v1::StoredFile {
+fn shown(view: &Cluster, file: &BatchFile) -> v1::StoredFile {
     v1::StoredFile {
         id: file_name(file.id),
-        tenant: file.tenant.clone(),
+        tenant: owner_name(view, &file.tenant),
         name: file.name.clone(),
         bytes: file.bytes,
         created_unix_ms: file.created_ms,

@@ -35,6 +35,8 @@ use crate::{
 
 const LINES: usize = 20;
 const BYTES: usize = 4_096;
+/// An error that is this much older than the last line is probably not the cause.
+const RECENT_MS: u64 = 30_000;
 const KEPT: Duration = Duration::from_secs(7 * 86_400);
 const ALL_BYTES: u64 = 256 << 20;
 /// How long a node may take to send the lines.
@@ -92,11 +94,11 @@ async fn fetch(server: &Server, view: &Cluster, job: &Job) -> Vec<v1::LogLine> {
     };
     let rank = if logs::has_log(job, None, rank) { rank } else { 0 };
     let Some(worker) = job.last_tasks.get(rank as usize) else { return Vec::new() };
-    let request = v1::ReadLogsRequest { tail_lines: LINES as u32, ..Default::default() };
+    let request = v1::ReadLogsRequest { tail_lines: 3 * LINES as u32, ..Default::default() };
     let request = logs::read_log(job, (job.attempt, rank), None, &request);
     let source = Source::new(view, rank, worker.node, request);
     let mut lines = timeout(PATIENCE, collect(server, source)).await.unwrap_or_default();
-    lines.retain(|line| line.failure.is_empty());
+    lines.retain(|line| line.failure.is_empty() && !line.text.trim_ascii().is_empty());
     let part = job.part_name();
     lines.iter_mut().for_each(|line| line.replica = part.clone().unwrap_or_default());
     shortened(lines)
@@ -104,18 +106,30 @@ async fn fetch(server: &Server, view: &Cluster, job: &Job) -> Vec<v1::LogLine> {
 
 /// The end of a log, within the limits. Of a progress bar, only its last state remains.
 fn shortened(lines: Vec<v1::LogLine>) -> Vec<v1::LogLine> {
-    let (mut kept, mut room) = (VecDeque::new(), BYTES);
-    for mut line in lines.into_iter().rev().take(LINES) {
+    // Neither stream may displace the end of the other, because buffers and bursts blur their order.
+    let end_ms = lines.last().map_or(0, |line| line.unix_ms);
+    let newest = || lines.iter().enumerate().rev();
+    let end_of = |stream: &'static str| {
+        newest().filter(move |(_, line)| {
+            line.stream.starts_with(stream) && line.unix_ms + RECENT_MS >= end_ms
+        })
+    };
+    let ends = end_of("stderr").take(LINES / 2).chain(end_of("stdout").take(LINES / 4));
+    let (mut kept, mut room) = (BTreeMap::new(), BYTES);
+    for (at, line) in ends.chain(newest()) {
+        if kept.contains_key(&at) {
+            continue;
+        }
         let mut states = line.text.rsplit(|byte| *byte == b'\r');
         let text = states.find(|state| !state.is_empty()).unwrap_or_default();
-        if text.len() >= room && !kept.is_empty() {
+        if kept.len() == LINES || (text.len() >= room && !kept.is_empty()) {
             break;
         }
-        line.text = text[..text.len().min(room - 1)].to_vec();
-        room -= line.text.len() + 1;
-        kept.push_front(line);
+        let text = text[..text.len().min(room - 1)].to_vec();
+        room -= text.len() + 1;
+        kept.insert(at, v1::LogLine { text, ..line.clone() });
     }
-    kept.into()
+    kept.into_values().collect()
 }
 
 /// The job or the array for which the lines of `job` are stored.
@@ -258,6 +272,18 @@ mod tests {
         check(&vec!["x".repeat(1_023); 5], &vec!["x".repeat(1_023); 4]);
         check(&["a".into(), "x".repeat(9_000)], &["x".repeat(BYTES - 1)]);
         check(&["1%\r2%\r".into(), String::new()], &["2%".into(), String::new()]);
+    }
+
+    #[test]
+    fn a_recent_error_precedes_later_output() {
+        let line = |stream: &str, unix_ms| v1::LogLine {
+            stream: stream.into(),
+            unix_ms,
+            ..Default::default()
+        };
+        let errors = [line("stderr", 1), line("stderr", 99_000)];
+        let kept = shortened([errors.to_vec(), vec![line("stdout", 100_000); 20]].concat());
+        assert_eq!((kept.len(), &kept[0], kept[1].stream.as_str()), (LINES, &errors[1], "stdout"));
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Locates a job's logs. Each worker has one log, on the node where it runs or ran.
 
 use rowen_api::v1;
+use rowen_state::scheduler::nodes::TaskPhase;
 use rowen_state::{
     Cluster,
     model::{NodeId, codec},
@@ -18,6 +19,9 @@ use crate::{
     services::logs::{Source, check_stream},
     storage::archive::archive_status,
 };
+
+/// The phase of a task that its agent could not launch.
+const NOT_LAUNCHED: TaskPhase = TaskPhase::Exited { code: 125 };
 
 /// Fails unless the caller may read the job's logs.
 pub(super) fn authorize(server: &Server, seen: &Seen<'_>, job: &Job) -> Result<(), Status> {
@@ -56,12 +60,18 @@ pub(super) fn sources(
     let wanted = wanted.filter(|(rank, _)| has_log(job, step.as_ref(), *rank));
     Ok(wanted
         .map(|(rank, node)| {
-            Source::new(
+            let mut source = Source::new(
                 seen.view,
                 rank,
                 node,
                 read_log(job, (attempt, rank), step.as_ref(), request),
-            )
+            );
+            let task = job
+                .last_tasks
+                .get(rank as usize)
+                .filter(|_| attempt == job.attempt && job.state.ended());
+            source.may_be_missing = task.is_some_and(|task| task.phase == NOT_LAUNCHED);
+            source
         })
         .collect())
 }

@@ -29,7 +29,7 @@ use crate::{
     identity::principal::Principal,
     server::Server,
     services::{
-        logs::{Source, check_count},
+        logs::{Source, check_count, merge},
         shared::{Answers, answers},
     },
     storage::archive,
@@ -40,7 +40,10 @@ const POLL_PERIOD: Duration = Duration::from_millis(200);
 
 type Lines = mpsc::Sender<Result<v1::LogLine, Status>>;
 
+#[derive(Clone)]
 struct Reader {
+    /// The only member that is read, if any.
+    only: Option<u32>,
     server: Arc<Server>,
     principal: Principal,
     job: JobId,
@@ -70,6 +73,7 @@ pub(super) fn read(
         return Err(logs::no_such_rank(seen, &job, attempt, workers as usize));
     }
     let reader = Reader {
+        only: None,
         server: server.clone(),
         principal: seen.principal.clone(),
         job: id,
@@ -79,14 +83,17 @@ pub(super) fn read(
     };
     check_count((0..workers).filter(|rank| reader.wants(&job, *rank)).count())?;
     let (sender, receiver) = mpsc::channel(64);
-    task::spawn(Box::pin(async move {
-        tokio::select! {
-            result = reader.run(&sender) => if let Err(status) = result {
-                let _ = sender.send(Err(status)).await;
-            },
-            () = sender.closed() => {}
-        }
-    }));
+    if reader.request.follow {
+        reader.start(sender);
+    } else {
+        let start = |(index, ..): (u32, &JobRole, &RoleReplica)| {
+            let (sender, queue) = mpsc::channel(64);
+            Reader { only: Some(index), ..reader.clone() }.start(sender);
+            queue
+        };
+        let wanted = members(&job).filter(|(_, role, member)| reader.wants_any(&job, role, member));
+        merge(wanted.map(start).collect(), sender);
+    }
     Ok(answers(receiver))
 }
 
@@ -98,6 +105,21 @@ fn members(job: &Job) -> impl Iterator<Item = (u32, &JobRole, &RoleReplica)> {
 }
 
 impl Reader {
+    fn start(self, sender: Lines) {
+        task::spawn(Box::pin(async move {
+            tokio::select! {
+                result = self.run(&sender) => if let Err(status) = result {
+                    let _ = sender.send(Err(status)).await;
+                },
+                () = sender.closed() => {}
+            }
+        }));
+    }
+
+    fn wants_any(&self, job: &Job, role: &JobRole, member: &RoleReplica) -> bool {
+        (0..role.workers).any(|rank| self.wants(job, member.first_rank + rank))
+    }
+
     fn wants(&self, job: &Job, rank: u32) -> bool {
         self.request.rank.is_none_or(|only| only == rank)
             && logs::has_log(job, self.step.as_ref(), rank)
@@ -113,13 +135,16 @@ impl Reader {
                 else {
                     return Ok(());
                 };
-                for (index, role, member) in members(&job) {
+                for (index, role, member) in
+                    members(&job).filter(|(index, ..)| self.only.is_none_or(|only| only == *index))
+                {
                     let attempts = self.attempts(&view, &job, role, member);
                     let next = next_attempts.entry(index).or_default();
                     let attempt = (*next).max(*attempts.start());
-                    let is_wanted =
-                        || (0..role.workers).any(|rank| self.wants(&job, member.first_rank + rank));
-                    if attempts.contains(&attempt) && is_wanted() && busy.insert(index) {
+                    if attempts.contains(&attempt)
+                        && self.wants_any(&job, role, member)
+                        && busy.insert(index)
+                    {
                         *next = attempt + 1;
                         let (name, stream) = self.open(&view, &job, role, member, attempt)?;
                         reads.push(async move { (index, forward(name, stream, lines).await) });
