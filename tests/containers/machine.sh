@@ -12,7 +12,7 @@ mkdir -p $work/{bin,etc,overlay,ann,dev/{pts,shm,mqueue,infiniband,nvidia-caps-i
 cp "$2" $work/bin/rowen
 cp "$3" $work/bin/libnvidia-ml.so.1
 export PATH=$work/bin:$PATH HOME=$work
-cd $work
+cd $work || exit
 for dir in /var/lib /var/cache /var/tmp; do mount -t tmpfs none $dir; done
 mount -t overlay -o lowerdir=/etc,upperdir=etc,workdir=overlay none /etc
 cp -a /dev/{null,zero,full,random,urandom,tty,ptmx,fd,stdin,stdout,stderr} dev/

@@ -30,6 +30,9 @@ const KNOWN: [(&str, &str); 3] = [
 /// and LOGNAME are not listed, because PyTorch needs the user's name even if the image has no such account.
 const OF_IMAGE: [&str; 6] = ["PATH", "HOME", "SHELL", "LANG", "TMPDIR", "LD_LIBRARY_PATH"];
 
+/// The variable with the names of the task's variables that the image's own values override.
+const YIELDING: &str = "ROWEN_CONTAINER_ENV";
+
 type Env = BTreeMap<String, String>;
 
 /// The command line template of a container runtime.
@@ -98,16 +101,16 @@ impl Runtime {
     /// the exit code and the start of the last line of `err`, which is the standard error.
     pub(crate) fn refusal(&self, code: i32, err: &str) -> Option<String> {
         let last = err.trim_end().lines().next_back()?;
-        if let Some(why) = last.strip_prefix(launcher::ERROR) {
-            return Some(why.trim().to_owned());
-        }
-        let mut marks =
-            self.lines.iter().filter_map(|line| line.strip_prefix('!')?.trim().split_once(' '));
         let fits = |(codes, mark): (&str, &str)| {
             let said = last.strip_prefix(mark.trim())?;
             codes.split(',').any(|one| one.parse() == Ok(code)).then(|| said.trim().to_owned())
         };
-        marks.find_map(fits)
+        self.failure_rules().find_map(fits)
+    }
+
+    /// The exit codes and the text of each failure rule.
+    fn failure_rules(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.lines.iter().filter_map(|line| line.strip_prefix('!')?.trim().split_once(' '))
     }
 }
 
@@ -239,7 +242,7 @@ impl Container {
         let (mut words, mut outer) = (Vec::new(), env.clone());
         if self.has_pyxis_defaults() {
             let names = passed(env).map(|(name, _)| name.as_str()).filter(|name| self.yields(name));
-            outer.insert(pyxis::YIELDING.to_owned(), names.collect::<Vec<_>>().join(" "));
+            outer.insert(YIELDING.to_owned(), names.collect::<Vec<_>>().join(" "));
         }
         for line in runtime.lines.iter().filter(|line| !line.starts_with('!')) {
             let (condition, line) = syntax::condition(line);

@@ -40,7 +40,7 @@ impl Elapsed {
         let mut of_rows = Sums::default();
         let rows =
             Ledger::grouped(cluster, 0..=u32::MAX, usize::MAX, |day| day, |line| Some(&line.user));
-        rows.unwrap().iter().for_each(|(.., sums)| of_rows.add(sums));
+        rows.expect("the rows have no limit").iter().for_each(|(.., sums)| of_rows.add(sums));
         match Ledger::total(cluster) {
             total if total == of_rows && total.gpu_time() == self.gpu_ms => Ok(()),
             total => Err(format!(
@@ -127,6 +127,7 @@ fn thirteen_months_of_the_ledger_are_small() {
     assert!(sizes[2] <= sizes[1] + sizes[1] / 100 && row_bytes <= 18, "{sizes:?}");
 
     // A report reads the days three times: for its rows, and for the teams and the users that waste the most.
+    #[expect(clippy::disallowed_methods, reason = "the time is only printed")]
     let (start, all) = (Instant::now(), 0..=u32::MAX);
     let names: [fn(&Line) -> &str; 3] = [|line| &line.user, |line| &line.team, |line| &line.user];
     let [by_user, ..] = names.map(|name| {

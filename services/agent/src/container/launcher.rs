@@ -18,8 +18,6 @@ use crate::{core::LAUNCH_FAILED, json_file, spec::Spec, user};
 
 /// The variable with the [`Plan`].
 pub(crate) const VARIABLE: &str = "ROWEN_CONTAINER_PLAN";
-/// The start of an error message.
-pub(super) const ERROR: &str = "rowen: container:";
 /// The directory of these files, in `ROWEN_TASK_DIR`.
 pub(crate) const FOLDER: &str = ".containers";
 /// The starts of the names of a named container's directories. `pyxis::ENROOT_CONFIG` has them too.
@@ -76,25 +74,30 @@ pub(crate) fn remove_of_step(spec: &Spec) {
     }
 }
 
-/// Returns only if the runtime could not be started.
+/// Returns only if the runtime could not be started. It then fails as the runtime would, so that the shim finds the cause.
 pub fn run() -> ExitCode {
-    let error = runtime().map_or_else(|error| error, |mut runtime| runtime.exec().into());
+    let mut env: Env = std::env::vars().collect();
+    let plan = env.remove(VARIABLE).and_then(|plan| serde_json::from_str::<Plan>(&plan).ok());
+    let Some(plan) = plan else { return ExitCode::from(LAUNCH_FAILED as u8) };
+    let own = plan.container.runtime.clone();
+    let error = runtime(plan, &env).map_or_else(|error| error, |mut runtime| runtime.exec().into());
+    let (codes, mark) =
+        own.iter().flat_map(|own| own.failure_rules()).next().unwrap_or(("", "rowen:"));
     #[expect(clippy::print_stderr, reason = "this is the task's log")]
     {
-        eprintln!("{ERROR} {error:#}");
+        eprintln!("{} {error:#}", mark.trim());
     }
-    ExitCode::from(LAUNCH_FAILED as u8)
+    ExitCode::from(
+        codes.split(',').find_map(|code| code.parse().ok()).unwrap_or(LAUNCH_FAILED as u8),
+    )
 }
 
-fn runtime() -> anyhow::Result<Command> {
-    let mut env: Env = std::env::vars().collect();
+fn runtime(Plan { mut container, place }: Plan, env: &Env) -> anyhow::Result<Command> {
     let mut command: Vec<String> = std::env::args().skip(2).collect();
-    let plan = env.remove(VARIABLE).context("only an agent can run this command")?;
-    let Plan { mut container, place } = serde_json::from_str(&plan)?;
     let dir =
         Path::new(env.get("ROWEN_TASK_DIR").context("ROWEN_TASK_DIR is not set")?).join(FOLDER);
     fs::DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
-    let (words, outer) = container.wrap(&command, &env, &place).map_err(anyhow::Error::msg)?;
+    let (words, outer) = container.wrap(&command, env, &place).map_err(anyhow::Error::msg)?;
     let program = Program::of(&words, &outer);
     let name = container.values("name").next().map(str::to_owned);
     let is_named = name.is_some();
@@ -116,7 +119,7 @@ fn runtime() -> anyhow::Result<Command> {
     } else {
         container.image = import::resolve(&container, &program, &dir)?;
     }
-    let (words, outer) = container.wrap(&command, &env, &place).map_err(anyhow::Error::msg)?;
+    let (words, outer) = container.wrap(&command, env, &place).map_err(anyhow::Error::msg)?;
     let mut runtime = Command::new(&words[0]);
     runtime.args(&words[1..]).env_clear().envs(outer);
     if is_named && container.image.starts_with(ROOT) {

@@ -24,9 +24,6 @@ const WARNED: [(&str, &str); 8] = [
 /// The start of the name of a container that ends with its step.
 const OF_STEP: &str = "rowen.step.";
 
-/// The variable with the names of the task's variables that the image's own values override.
-pub(super) const YIELDING: &str = "ROWEN_CONTAINER_ENV";
-
 /// enroot's configuration for these containers. It sets the variables that the image lacks, and PyTorch's ranks. The tasks
 /// of a named container share its `/tmp`, as they do in the one namespace that Pyxis creates.
 pub(crate) const ENROOT_CONFIG: &str = r#"environ() {
