@@ -153,8 +153,8 @@ mod tests {
         check("rowen submit --time=24:00:00 -- x", "to set a time limit, use -t 24:00:00");
         check("rowen submit -N 4 -- x", "to set the number of nodes, use -n 4");
         check("rowen submit -J big -- x", "to name the job, use --name");
-        check("rowen plan --mem 64G -- x", "to set the memory per worker");
-        check("rowen job submit --cpus 4 -- x", "to set the CPUs per worker");
+        check("rowen plan --mem-per-gpu 64G -- x", "to set the memory per worker");
+        check("rowen job submit --cpus-per-task 4 -- x", "to set the CPUs per worker");
         check("rowen submit --qos=high -- x", "the queue determines");
     }
 
@@ -208,7 +208,7 @@ mod tests {
         }
         check("rowen buyer delete acme", "buyers cannot be removed");
         check("rowen submit --gpu-model H100 -- x", "to select a GPU model");
-        check("rowen submit --memory 1G -- x", "to set the memory");
+        check("rowen submit --mem-per-cpu 1G -- x", "to set the memory");
         check("rowen cert issue --expires=1d", "use --days");
         check("rowen replay --data-dir x", "use --data");
         check("rowen tenant export --out x", "use --to");

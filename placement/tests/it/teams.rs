@@ -166,7 +166,7 @@ fn a_personal_key_ends_when_its_group_is_not_confirmed_for_30_days() {
         world.apply(key.into());
     }
     let mut after = |days: u64| {
-        world.wait(days * 24 * HOUR_MS);
+        (0..days).for_each(|_| world.wait(24 * HOUR_MS));
         confirm(&mut world);
         let state =
             |user| world.cluster.commerce().personal_keys(user).next().unwrap().state(world.now_ms);

@@ -451,8 +451,8 @@ class Api:
     def stream_filler_logs(self, name: Id, **query: Unpack[t.StreamFillerLogsQuery]) -> Iterator[t.LogLineView]:
         """Stream the logs of a filler's instances.
 
-        Query: follow, instance, stream, tail, worker.
-        Result: gone, node, rank, replica, stream, text.
+        Query: follow, instance, since_unix_ms, stream, tail, worker.
+        Result: gone, node, rank, replica, stream, text, unix_ms.
         """
         return self._http.stream(path("fillers", name, "logs"), query)
 
@@ -580,7 +580,7 @@ class Api:
 
         Body: after, any_site, array, begin, below_min, cache, checkpoint_interval, checkpoint_on_notice,
           checkpoint_resets_restarts, command, container, env, error, failure_notice, grow_after, hold, idle_start,
-          keep_waiting, kind, min_workers, move_after, name, nodes, notice, on_time_limit, output, preemptible,
+          keep_waiting, kind, min_workers, move_after, name, nodes, notice, on_time_limit, output, port, preemptible,
           priority, processes_per_worker, progress, queue, ranks, resources, restarts, roles, share_logs, signal, team,
           tenant, time_limit, tolerance, topology, until, workers, working_dir.
         Query: batch.
@@ -649,8 +649,8 @@ class Api:
     def stream_job_logs(self, job: JobId, **query: Unpack[t.StreamJobLogsQuery]) -> Iterator[t.LogLineView]:
         """Stream a job's logs.
 
-        Query: attempt, follow, rank, step, stream, tail.
-        Result: gone, node, rank, replica, stream, text.
+        Query: attempt, follow, rank, since_unix_ms, step, stream, tail.
+        Result: gone, node, rank, replica, stream, text, unix_ms.
         """
         return self._http.stream(path("jobs", job, "logs"), query)
 
@@ -1234,7 +1234,7 @@ class Api:
 
         Body: after, any_site, array, begin, below_min, cache, checkpoint_interval, checkpoint_on_notice,
           checkpoint_resets_restarts, command, container, env, error, failure_notice, grow_after, hold, idle_start,
-          keep_waiting, kind, min_workers, move_after, name, nodes, notice, on_time_limit, output, preemptible,
+          keep_waiting, kind, min_workers, move_after, name, nodes, notice, on_time_limit, output, port, preemptible,
           priority, processes_per_worker, progress, queue, ranks, resources, restarts, roles, share_logs, signal, team,
           tenant, time_limit, tolerance, topology, until, workers, working_dir.
         Query: batch.

@@ -80,12 +80,18 @@ class ApiKey(TypedDict):
     used: TokenCounts | None
 
 
-class ArrayView(TypedDict):
+_ArrayViewOptional = TypedDict("_ArrayViewOptional", {
+    "failed_indexes": 'list[int]',
+}, total=False)
+
+
+class ArrayView(_ArrayViewOptional):
     """The number of a job array's tasks in each state.
 
     cancelled: Array tasks that were canceled.
     completed: Array tasks that succeeded.
     failed: Array tasks that failed.
+    failed_indexes: The indexes of the first 1,000 failed array tasks. Omitted if there are none, and in lists of jobs.
     queued: Array tasks that are waiting.
     running: Array tasks that are running.
     """
@@ -179,7 +185,7 @@ class Batch(TypedDict):
     status: `in_progress`, `completed`, `cancelling`, `cancelled`, `finalizing`, `expired` or `failed`.
     stop_reason: `batch_cancelled`, `batch_expired`, `invalid_api_key`, `model_not_found` or `input_file_lost`.
     stopped_unix_ms: When the batch was stopped early.
-    tenant: The buyer that pays for the batch.
+    tenant: The buyer that pays for the batch, or `user/NAME` for a personal key.
     total: The number of requests.
     used: The billed use.
     wait_reason: Why no line starts: `insufficient_quota`, `budget_exceeded`, `batches_disabled`, `key_suspended` or
@@ -2145,6 +2151,7 @@ _JobInputOptional = TypedDict("_JobInputOptional", {
     "notice": 'Text | None',
     "on_time_limit": 'Literal["fail", "requeue"]',
     "output": 'Text | None',
+    "port": 'bool',
     "preemptible": 'bool | None',
     "priority": 'int',
     "processes_per_worker": 'int',
@@ -2212,6 +2219,7 @@ class JobInput(_JobInputOptional):
     output: File on the node that receives task output, in addition to the logs that `rowen logs` prints. A relative
       path is resolved against `working_dir`. As in Slurm, `%j` is the job ID, `%x` the job name, `%t` the rank and `%N`
       the node.
+    port: Give each worker a free port in $ROWEN_PORT, for a server such as Jupyter. `rowen port-forward` finds it.
     preemptible: Whether a job without GPUs may borrow the cores and memory of idle GPUs, and be preempted when a gang
       needs them. By default, it borrows them only if it would otherwise wait.
     priority: Priority from 0 to 1000. Higher priorities are scheduled first.
@@ -2321,6 +2329,7 @@ _JobSpecViewOptional = TypedDict("_JobSpecViewOptional", {
     "only_nodes": 'str | None',
     "origin": 'OriginView',
     "output": 'str',
+    "port": 'bool',
     "preemptible": 'bool',
     "progress": 'ProgressView',
     "ranks": 'bool',
@@ -2372,6 +2381,7 @@ class JobSpecView(_JobSpecViewOptional):
     origin: Identifies the job. If you submit this spec, the values that it does not show come from that job. Omitted in
       plans.
     output: The file on the node for standard output. Omitted if there is none.
+    port: Whether each worker has a port of its own. Omitted if not.
     preemptible: Whether a job without GPUs may borrow the CPU cores of idle GPUs, and be preempted when they are
       needed.
     preferred_level: The workers are placed in one domain of this topology level if possible.
@@ -3357,6 +3367,7 @@ class LogGapView(_LogGapViewOptional):
 _LogLineViewOptional = TypedDict("_LogLineViewOptional", {
     "gone": 'LogGapView',
     "replica": 'str',
+    "unix_ms": 'int',
 }, total=False)
 
 
@@ -3371,6 +3382,7 @@ class LogLineView(_LogLineViewOptional):
     stream: `stdout` or `stderr`, with a suffix such as `.3` if the worker has several processes. `rowen` for a
       truncation marker.
     text: The line without its line ending. Invalid UTF-8 is replaced by U+FFFD.
+    unix_ms: When the node read the line. Omitted if that was not recorded.
     """
 
     node: str
@@ -5765,6 +5777,7 @@ class StreamFillerLogsQuery(TypedDict, total=False):
 
     follow: Stream the logs until the instances end.
     instance: Return only the log of this instance.
+    since_unix_ms: Omit the lines from before this time.
     stream: Return only `stdout` or only `stderr`.
     tail: Return only this many lines from the end of each log.
     worker: Return the log of this worker. The default is the worker that failed, or else worker 0.
@@ -5772,6 +5785,7 @@ class StreamFillerLogsQuery(TypedDict, total=False):
 
     follow: bool | None
     instance: int | None
+    since_unix_ms: int | None
     stream: Text | Sequence[Text] | None
     tail: int | None
     worker: int | None
@@ -5792,6 +5806,7 @@ class StreamJobLogsQuery(TypedDict, total=False):
     attempt: The attempt to return the logs of. The default is the latest.
     follow: Wait for the job to start, and stream the logs until the attempt ends.
     rank: Return only the log of the worker with this rank.
+    since_unix_ms: Omit the lines from before this time.
     step: Returns the logs of the step with this number instead of the job's own.
     stream: Return only `stdout` or only `stderr`.
     tail: Return only this many lines from the end of each log.
@@ -5800,6 +5815,7 @@ class StreamJobLogsQuery(TypedDict, total=False):
     attempt: int | None
     follow: bool | None
     rank: int | None
+    since_unix_ms: int | None
     step: int | None
     stream: Text | Sequence[Text] | None
     tail: int | None
@@ -5869,6 +5885,7 @@ class TaskOfView(TypedDict):
 
 _TaskViewOptional = TypedDict("_TaskViewOptional", {
     "no_progress_ms": 'int',
+    "port": 'int',
     "throttled_gpus": 'list[ThrottledGpuView]',
     "usage": 'UsageView',
 }, total=False)
@@ -5883,6 +5900,7 @@ class TaskView(_TaskViewOptional):
       measured.
     node: The node that the task runs on.
     phase: One of `planned`, `bound`, `running`, `exited` or `lost`.
+    port: The worker's own port. Omitted if the job has not asked for one.
     rank: The worker's rank, starting at 0.
     throttled_gpus: The task's GPUs that are currently throttled. Omitted if there are none.
     usage: The measured resource usage. Omitted if it is not available.

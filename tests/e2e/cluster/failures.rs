@@ -40,7 +40,7 @@ fn a_failure_is_explained_by_the_last_lines_of_its_worker() {
     assert_eq!(texts(&log(&group, &[&job, "--stderr"])), ["warning", "42 is wrong"]);
     let last = rowen_views::words::time(all[33]["unix_ms"].as_u64().unwrap());
     let since = group.rowen(&["logs", &job, "--timestamps", "--since", &last.to_string()]);
-    assert!(text(&since.stderr).ends_with(&format!("{last:.3} 1: 42 is wrong\n")));
+    assert!(text(&since.stderr).ends_with(&format!("{last:.3} 1: 42 is wrong")));
     assert_eq!(log(&group, &[&job, "--since", "0s"]), json!([]));
 
     let long = group.submit(&["--", "printf", "%070000d\\n", "1"]);
@@ -76,7 +76,7 @@ fn a_failure_is_explained_by_the_last_lines_of_its_worker() {
     assert!(matches!(&stored("42 is wrong")[..], [file] if file.contains("/last-lines/")));
     assert_eq!(stored("task-103"), [""; 0]);
     let shown = group.ok(&["job", "show", &array]);
-    assert!(shown.contains("Failed tasks  1,3\n") && shown.ends_with("  task-101\n"), "{shown}");
+    assert!(shown.contains("Failed tasks  1,3\n") && shown.ends_with("  task-101"), "{shown}");
 }
 
 #[test]

@@ -14,6 +14,7 @@ const CASES: &str = r#"
 "tenant": "acme" | /tenant | "acme"
 "queue": "lab" | /queue | "lab"
 "team": "nlp" | /team | "nlp"
+"port": true | /port | true
 "priority": 7 | /priority | 7
 "workers": 6 | /workers | 6
 "processes_per_worker": 2, "resources": {"gpus": 2} | /processes_per_worker | 2

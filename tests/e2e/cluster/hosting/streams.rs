@@ -61,6 +61,8 @@ fn streams_survive_a_preemption_an_engine_crash_and_a_leader_change() {
         assert_eq!(usage, (CLIENTS * 7, CLIENTS * TOKENS), "a continuation is not new input");
         assert!(metric(&metrics, "rowen_gateway_continuations_total") > continued);
     }
+    // A gateway that ends during an election keeps its last report for its next start.
+    group.leader();
     group.end_gateway("g1", Signal::SIGTERM);
     assert_eq!(billed(&group), (2 * CLIENTS * 7, 2 * CLIENTS * TOKENS));
     assert_eq!(group.json(&["status"])["violations"], json!([]));
