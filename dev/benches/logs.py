@@ -25,6 +25,7 @@ def children_s() -> float:
 
 def start(cluster: Cluster) -> None:
     cluster.start("replica", "serve", "--config", "replica.toml")
+    cluster.run("cluster", "wait", "--voters", 1)
     gpu = {"model": "H100", "count": 1, "memory_mib": 81920}
     fabric = {"nodes": [{"names": "n1", "gpu": gpu, "cpus": 2, "memory_mib": 4096}]}
     cluster.run("fabric", "set", cluster.write("fabric.json", fabric))

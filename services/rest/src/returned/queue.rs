@@ -41,7 +41,13 @@ pub(crate) fn request(
         current.get(key) != Some(value) && !READ_ONLY.split(' ').any(|own| own == key)
     });
     for (key, value) in take_as::<Object>(&mut view, "policy")? {
-        view.entry(key.replace("_memory_", "_mem_")).or_insert(value);
+        let percent = json!(value.as_u64().map(|number| format!("{number}%")));
+        let (key, value) = match key.as_str() {
+            "idle_threshold_percent" => ("idle_threshold".to_owned(), percent),
+            "idle_gpus_percent" => ("idle_share".to_owned(), percent),
+            _ => (key.replace("_memory_", "_mem_"), value),
+        };
+        view.entry(key).or_insert(value);
     }
     for (key, value) in take_as::<Object>(&mut view, "limits")? {
         view.entry(key).or_insert(value);
