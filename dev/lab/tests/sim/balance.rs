@@ -141,8 +141,14 @@ impl Shop {
         self.world.ask_now(Hosting::SetPrice(price).into());
         let mut spec = FillerSpec { min_instances: 1, max_instances: 1, ..filler(0) };
         let (model, engine) = ("m".into(), Engine::Vllm);
-        *spec.serving.serve =
-            Some(Serve { model, engine, autoscale: None, concurrency: 8, tenant: None });
+        *spec.serving.serve = Some(Serve {
+            model,
+            engine,
+            autoscale: None,
+            concurrency: 8,
+            tenant: None,
+            teams: Default::default(),
+        });
         spec.readiness = Some(Probe { period_ms: 1_000, ..Probe::default() });
         self.world.ask_now(Command::DeployFiller(spec));
         // The gateways learn of each other before the buyer has money.
