@@ -45,6 +45,7 @@ use rowen_state::{
         fillers::FillerState,
         jobs::{Group, Job, JobSpec, JobState},
         nodes::{Sharer, StopReason},
+        queues::KeptGpus,
     },
 };
 use rowen_topology::{DomainId, Level};
@@ -420,7 +421,9 @@ fn fits(cluster: &Cluster, spec: &JobSpec) -> bool {
         };
         room >= least
     });
-    room && queues_allow(cluster, spec, u64::from(least * gpus))
+    // The limits also count the GPUs that an exclusive job keeps idle.
+    let own = u64::from(least * gpus);
+    room && queues_allow(cluster, spec, KeptGpus::at_least(cluster, spec, own).max(own))
 }
 
 /// Whether the job's queues would allow this many GPUs in an idle cluster. The limits of all its queues and of its user

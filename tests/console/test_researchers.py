@@ -100,7 +100,7 @@ def test_a_queue_cancels_a_job_only_after_a_warning_and_if_all_its_gpus_are_idle
     form.send("Save", {"Cancel idle jobs after": "2s"})
     expect(form.page.locator("#preview li", has_text=f"job {job} ")).to_have_count(1)
     form.send("Confirm")
-    shell.shows("#screen", "because all of its GPUs are idle")
+    shell.shows("#screen", "because its GPUs are idle")
     tab.shows("h1", "cancelled")
     tab.shows("#reason", "all GPUs were idle")
 

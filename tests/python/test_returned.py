@@ -84,7 +84,7 @@ def test_hidden_and_discarded_values_are_not_submitted_silently(dev, client):
 def test_a_queue_can_be_sent_back_edited_and_copied(client):
     api = client.api
     api.set_queue("top", {"replica_value": "3"})
-    limits = {"limit_gpus": 8, "max_time": "2h", "min_run": "1m", "idle_share": "50%", "by_model": [{"gpu_model": "H100", "limit_gpus": 4}]}
+    limits = {"limit_gpus": 8, "max_time": "2h", "min_run": "1m", "idle_share": 50, "by_model": [{"gpu_model": "H100", "limit_gpus": 4}]}
     api.set_queue("own", {"parent": "top", "nodes": ["a=b|c"], "default_mem_per_gpu": "8GiB", **limits})
     queue = api.get_queue("own")
     for name in ("own", "copy"):

@@ -585,7 +585,9 @@ impl Generator {
                 } else {
                     report.phase
                 };
-                ("report out of order", TaskReport { phase, message: "late".into(), ..report })
+                // Usage counts in any phase.
+                let report = TaskReport { phase, message: "late".into(), usage: None, ..report };
+                ("report out of order", report)
             }
             _ => {
                 // Not stale at all: the gang ends and waits again, and nothing is counted.

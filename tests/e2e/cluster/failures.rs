@@ -76,7 +76,7 @@ fn a_failure_is_explained_by_the_last_lines_of_its_worker() {
     assert!(matches!(&stored("42 is wrong")[..], [file] if file.contains("/last-lines/")));
     assert_eq!(stored("task-103"), [""; 0]);
     let shown = group.ok(&["job", "show", &array]);
-    assert!(shown.contains("Failed tasks  1,3\n") && shown.ends_with("  task-101"), "{shown}");
+    assert!(shown.contains("Failed tasks    1,3\n") && shown.ends_with("  task-101"), "{shown}");
 }
 
 #[test]

@@ -19,6 +19,7 @@ fn a_partly_idle_job_is_warned_everywhere_and_its_waste_is_reported() {
     fs::write(group.config(1), format!("mail_program = {mailer:?}\n{config}")).unwrap();
     group.end(1, Signal::SIGTERM);
     group.serve(1);
+    group.wait_voters(&[1]);
     group.start_agents(1);
     let set = |flags: &str| {
         group.ok(&["queue", "set", "default"]

@@ -13,7 +13,7 @@ use anyhow::{Context as _, bail};
 use reqwest::StatusCode;
 use sha2::{Digest as _, Sha256};
 
-use super::{Container, launcher::lock, program::Program};
+use super::{Container, program::Program};
 
 /// Prints a line in the task's log.
 #[expect(clippy::print_stderr, reason = "this is the task's log")]
@@ -124,6 +124,13 @@ fn ask(url: &str) -> anyhow::Result<Answer> {
         Ok((StatusCode::INSUFFICIENT_STORAGE, why)) => bail!(why),
         _ => Answer::Unavailable,
     })
+}
+
+/// Waits until no other process has locked the file, which is created if necessary.
+pub(super) fn lock(path: PathBuf) -> anyhow::Result<File> {
+    let file = File::options().append(true).create(true).open(path)?;
+    file.lock()?;
+    Ok(file)
 }
 
 #[cfg(test)]

@@ -128,13 +128,6 @@ fn runtime(Plan { mut container, place }: Plan, env: &Env) -> anyhow::Result<Com
     Ok(runtime)
 }
 
-/// Waits until no other process has locked the file, which is created if necessary.
-pub(super) fn lock(path: PathBuf) -> anyhow::Result<File> {
-    let file = File::options().append(true).create(true).open(path)?;
-    file.lock()?;
-    Ok(file)
-}
-
 /// Finds or creates a named container. The first task of a step creates it, and the others wait.
 fn open(
     container: &Container,
@@ -145,7 +138,7 @@ fn open(
 ) -> anyhow::Result<Named> {
     ensure!(!name.contains('/'), "a container's name cannot contain /");
     let (_lock, record) =
-        (lock(dir.join(format!("{name}.lock")))?, dir.join(format!("{name}.json")));
+        (import::lock(dir.join(format!("{name}.lock")))?, dir.join(format!("{name}.json")));
     let mut named = match json_file::read::<Named>(&record) {
         Ok(named) if container.has("name-create") && named.step != step => {
             bail!("{name} already exists; remove :create from --container-name")

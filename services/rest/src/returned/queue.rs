@@ -41,11 +41,10 @@ pub(crate) fn request(
         current.get(key) != Some(value) && !READ_ONLY.split(' ').any(|own| own == key)
     });
     for (key, value) in take_as::<Object>(&mut view, "policy")? {
-        let percent = json!(value.as_u64().map(|number| format!("{number}%")));
-        let (key, value) = match key.as_str() {
-            "idle_threshold_percent" => ("idle_threshold".to_owned(), percent),
-            "idle_gpus_percent" => ("idle_share".to_owned(), percent),
-            _ => (key.replace("_memory_", "_mem_"), value),
+        let key = match key.as_str() {
+            "idle_threshold_percent" => "idle_threshold".to_owned(),
+            "idle_gpus_percent" => "idle_share".to_owned(),
+            _ => key.replace("_memory_", "_mem_"),
         };
         view.entry(key).or_insert(value);
     }
