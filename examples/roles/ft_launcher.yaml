@@ -17,6 +17,7 @@ roles:
     # The launcher needs a unique number, and SLURM_PROCID starts at 0 in each replica.
     command: >-
       CROSS_SLURM_PROCID=$ROWEN_ROLE_RANK
-      exec ft_launcher --nnodes 2:3 --max-restarts 100 --ft-rank-heartbeat-timeout 30
+      exec ft_launcher --nnodes 2:3 --max-restarts 100
+      --ft-initial-rank-heartbeat-timeout 600 --ft-rank-heartbeat-timeout 30
       --rdzv-backend c10d --rdzv-endpoint "$ROWEN_ROLE_CONTROL_ADDR:$ROWEN_ROLE_CONTROL_PORT" --rdzv-conf is_host=false
       examples/roles/ft_launcher_train.py

@@ -79,7 +79,9 @@ class Books:
                 if refund.status not in FAILED:
                     parts.pop()
             disputed += cents
-            losses += [(*part, dispute.status in WITHDRAWN, "Disputed payment", "Dispute withdrawn or won") for part in parts]
+            # A prevented dispute was either blocked, or resolved by repaying the cardholder.
+            is_repaid = dispute.status == "prevented" and sum(it.amount for it in dispute.balance_transactions) < 0
+            losses += [(*part, dispute.status in WITHDRAWN or is_repaid, "Disputed payment", "Dispute withdrawn or won") for part in parts]
         # Reversals come first, because the amount may have been refunded again.
         for reference, cents, stands, reason, reversal in sorted(losses, key=lambda loss: loss[2]):
             micros = cents * net // gross

@@ -432,6 +432,7 @@ impl Archive {
         let Leaving { period, next, .. } = self.write_waiting()?;
         period.sync()?;
         self.synced.fetch_max(next, Ordering::AcqRel);
+        self.periods.close_idle();
         Ok(())
     }
 

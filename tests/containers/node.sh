@@ -11,7 +11,7 @@ if [[ $runtime == enroot ]]; then
   printf '#!/bin/sh\nENROOT_DATA_PATH=%s ENROOT_RUNTIME_PATH=/run/user/$(id -u) exec %s "$@"\n' $work "$(command -v enroot)" >wrapper
   install wrapper bin/enroot
 fi
-mkdir -m 777 "$project" data
+mkdir -m 777 "$project" open
 echo node >"$project/file"
 echo group | install -m 640 -g lab /dev/stdin "$project/shared"
 gpu='{"uuid": "GPU-#", "pci": "00000000:0#:00.0", "minor": #, "memory_mib": [81559, 4]}'
@@ -62,7 +62,7 @@ check "one IMEX channel" channelN "$(run 'ls /dev/nvidia-caps-imex-channels' | s
 check "the exit code is reported" 7 "$(submit --wait -o json -- sh -c 'exit 7' 2>/dev/null | sed -n 's/.*"exit_code": \([0-9]*\).*/\1/p' | head -n 1)"
 check "a missing program is named" 1 "$(submit --wait -o json -- absent 2>&1 | grep -c -m 1 "container: $runtime")"
 ln -s rowen $work/bin/srun
-check "requested mounts" "rw ro" "$(srun --gpus 1 --container-image "${reference:-$image}" --container-mounts $work/data:/a,$work/data:/b:ro \
+check "requested mounts" "rw ro" "$(srun --gpus 1 --container-image "${reference:-$image}" --container-mounts $work/open:/a,$work/open:/b:ro \
   sh -c 'touch /a/new && echo rw; test -e /b/new && ! touch /b/new && echo ro' 2>>$work/stderr | xargs)"
 # The image borrows the node's libraries. Each rank has its own container.
 check "Open MPI" "2 ranks on 1 nodes: 3" "$(OMPI_MCA_pml=ob1 OMPI_MCA_btl_tcp_if_include=lo OMPI_MCA_mpi_yield_when_idle=1 \
@@ -70,7 +70,7 @@ check "Open MPI" "2 ranks on 1 nodes: 3" "$(OMPI_MCA_pml=ob1 OMPI_MCA_btl_tcp_if
   --container-mounts $work/bin:/mpi:ro,/usr/lib:/usr/lib:ro,/lib:/lib:ro,/lib64:/lib64:ro /mpi/ranks 2>>$work/stderr | uniq)"
 
 [[ $runtime != enroot ]] || chown -R rowen-default $work/image
-cd $work/data
+cd $work/open
 start_agent 'rowen-{tenant}'
 check "a system user's TMPDIR" writable "$(run "$tmpdir")"
 check "a system user" "4002 own" "$(run "id -u; $gpus")"

@@ -42,11 +42,11 @@ class Cluster(testbed.Cluster):
         return testbed.output("pgrep", "-P", self.processes[node].pid, "-f", "probe-gpus watch", good=(0, 1)).split()
 
 
-def set_driver(node: str, clique: int = 1, state: int = 3, action: int = 0) -> None:
+def set_driver(node: str, clique: int = 1, state: int = 3, action: int = 0, hangs: bool = False) -> None:
     fabric = {"cluster_uuid": [RACKS[node]] * 16, "clique": clique, "state": state}
     gpu = {"uuid": f"GPU-{node}", "pci": "00000000:01:00.0", "memory_mib": [1024, 0], "fabric": fabric,
            "fields": {"230": action}}
-    Path("new").write_text(json.dumps({"gpus": [gpu]}))
+    Path("new").write_text(json.dumps({"gpus": [gpu], "hangs": hangs}))
     Path("new").rename(f"{node}.json")
 
 
@@ -100,6 +100,15 @@ def a_changed_partition_is_reported(cluster: Cluster) -> None:
     wait("the status names the partition", lambda: "0202.2 on n4" in cluster.ask("status"))
 
 
+def a_hung_driver_cordons_its_node(cluster: Cluster, node: str) -> None:
+    set_driver(node, hangs=True)
+    wait("the status names the cause", lambda: "has not answered for 90 s" in cluster.ask("status"), 95, 1)
+    job = cluster.ask(f"submit --parsable --gpus 1 --nodes {node} -- true")
+    assert json.loads(cluster.ask(f"job show {job} -o json"))["state"] == "queued"
+    set_driver(node)
+    wait("the job runs when the driver answers", lambda: "completed" in cluster.ask(f"job show {job}"))
+
+
 def main() -> None:
     Path("libnvidia-ml.so.1").symlink_to(NVML)
     Path("replica").mkdir()
@@ -120,6 +129,7 @@ def main() -> None:
         a_cordon_spares_the_job_until_the_fault_is_worse(cluster, node)
         the_monitor_pauses_for_a_reset(cluster, node)
         a_changed_partition_is_reported(cluster)
+        a_hung_driver_cordons_its_node(cluster, next(other for other in RACKS if other not in (node, "n4")))
     except BaseException:
         print(cluster.ask("status"), cluster.ask("job show 1"), cluster.ask("fabric health list"))
         for log in Path().glob("*.log"):

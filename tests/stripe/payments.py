@@ -98,10 +98,10 @@ class Shop:
         threading.Thread(target=proxy.serve_forever, daemon=True).start()
         return f"http://127.0.0.1:{proxy.server_port}"
 
-    def dispute(self, payment, cents, status):
+    def dispute(self, payment, cents, status, **fields):
         """Adds or changes the payment's dispute, and delivers its webhook."""
         dispute = {"id": f"du_{payment}", "object": "dispute", "payment_intent": payment, "amount": cents, "status": status}
-        self.disputes[:] = [dispute | {"created": int(time.time())}]
+        self.disputes[:] = [dispute | {"created": int(time.time()), **fields}]
         event = {"id": "evt_2", "type": "charge.dispute.updated", "data": {"object": dispute}}
         check(self.deliver(*signed(json.dumps(event).encode())) == 200, f"a dispute that is {status} was rejected")
 
@@ -243,6 +243,15 @@ def a_dispute_takes_the_credit_of_a_refund_that_fails(shop):
         shop.expect(dollars, payments)
 
 
+def a_prevented_dispute_counts_if_it_has_taken_money(shop):
+    payment, event = shop.pay(700, rowen_buyer="acme")
+    check(shop.deliver(*event) == 200, "an event was rejected")
+    shop.dispute(payment, 700, "prevented", balance_transactions=[])
+    shop.expect(104, 23)
+    shop.dispute(payment, 700, "prevented", balance_transactions=[{"object": "balance_transaction", "amount": -700}])
+    shop.expect(97, 24)
+
+
 with tempfile.TemporaryDirectory() as directory:
     with Cluster(Path(directory), [free_address() for _ in range(3)], tls=True) as cluster:
         shop = Shop(cluster)
@@ -255,6 +264,7 @@ with tempfile.TemporaryDirectory() as directory:
             tax_is_no_credit_and_a_dispute_takes_the_rest,
             the_refund_of_an_operators_payment_is_reported,
             a_dispute_takes_the_credit_of_a_refund_that_fails,
+            a_prevented_dispute_counts_if_it_has_taken_money,
         ):
             test(shop)
             print("ok:", test.__name__.replace("_", " "))

@@ -7,7 +7,7 @@ use std::{
     io,
     ops::Bound,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock},
     thread,
     time::{Duration, Instant},
 };
@@ -30,7 +30,8 @@ pub(super) enum Place {
 
 /// The key-value database of one period.
 pub(super) enum Db {
-    Sled(sled::Db),
+    /// The lock excludes writes from a search for a predecessor, because they can split a leaf between its steps.
+    Sled(sled::Db, RwLock<()>),
     Simulated(MapDb),
 }
 
@@ -75,7 +76,9 @@ impl Place {
             Place::Folders => {
                 fs::create_dir_all(path).map_err(|error| io_error(path, error))?;
                 let config = sled::Config::new().path(path).cache_capacity(cache_bytes);
-                open_sled(&config.flush_every_ms(flush_every_ms)).map(Db::Sled).map_err(sled)
+                open_sled(&config.flush_every_ms(flush_every_ms))
+                    .map(|db| Db::Sled(db, RwLock::default()))
+                    .map_err(sled)
             }
             Place::Simulated(disk) => {
                 let map = read(&**disk, path).map_err(|error| sled(error.into()))?;
@@ -145,7 +148,7 @@ impl Place {
 impl Db {
     pub(super) fn get(&self, key: impl AsRef<[u8]>) -> sled::Result<Option<IVec>> {
         match self {
-            Db::Sled(db) => db.get(key),
+            Db::Sled(db, _) => db.get(key),
             Db::Simulated(db) => {
                 Ok(db.map().get(key.as_ref()).map(|value| value.as_slice().into()))
             }
@@ -155,11 +158,14 @@ impl Db {
     /// Applies all changes atomically, even across a crash.
     pub(super) fn apply(&self, changes: Vec<Change>) -> sled::Result<()> {
         match self {
-            Db::Sled(db) => {
+            Db::Sled(db, lock) => {
                 let mut batch = sled::Batch::default();
                 let count = changes.len();
                 changes.into_iter().for_each(|(key, value)| batch.insert(key, value));
-                let applied = db.apply_batch(batch);
+                let applied = {
+                    let _alone = lock.write();
+                    db.apply_batch(batch)
+                };
                 free_old_pages(count);
                 applied
             }
@@ -173,7 +179,10 @@ impl Db {
     /// Returns the last item whose key is less than or equal to `key`.
     pub(super) fn last_up_to(&self, key: &[u8]) -> sled::Result<Option<(IVec, IVec)>> {
         match self {
-            Db::Sled(db) => predecessor::last_up_to(db, key),
+            Db::Sled(db, lock) => {
+                let _unchanged = lock.read();
+                predecessor::last_up_to(db, key)
+            }
             Db::Simulated(db) => Ok(db.map().range(..=key.to_vec()).next_back().map(shared)),
         }
     }
@@ -182,7 +191,7 @@ impl Db {
     pub(super) fn first_after(&self, key: &[u8]) -> sled::Result<Option<(IVec, IVec)>> {
         let after = (Bound::Excluded(key), Bound::Unbounded);
         match self {
-            Db::Sled(db) => db.range::<&[u8], _>(after).next().transpose(),
+            Db::Sled(db, _) => db.range::<&[u8], _>(after).next().transpose(),
             Db::Simulated(db) => Ok(db.map().range::<[u8], _>(after).next().map(shared)),
         }
     }
@@ -190,7 +199,7 @@ impl Db {
     /// Returns the items whose keys are greater than or equal to `key`.
     pub(super) fn scan_from(&self, key: &[u8]) -> Scan {
         match self {
-            Db::Sled(db) => Scan::Sled(Box::new(db.range(key..))),
+            Db::Sled(db, _) => Scan::Sled(Box::new(db.range(key..))),
             Db::Simulated(db) => {
                 let found: Vec<_> = db.map().range(key.to_vec()..).map(shared).collect();
                 Scan::Simulated(found.into_iter())
@@ -200,7 +209,7 @@ impl Db {
 
     pub(super) fn scan_prefix(&self, prefix: Vec<u8>) -> Scan {
         match self {
-            Db::Sled(db) => Scan::Sled(Box::new(db.scan_prefix(prefix))),
+            Db::Sled(db, _) => Scan::Sled(Box::new(db.scan_prefix(prefix))),
             Db::Simulated(db) => {
                 let map = db.map();
                 let found =
@@ -212,7 +221,7 @@ impl Db {
 
     pub(super) fn flush(&self) -> sled::Result<()> {
         match self {
-            Db::Sled(db) => db.flush().map(drop),
+            Db::Sled(db, _) => db.flush().map(drop),
             Db::Simulated(db) => Ok(db.write()?),
         }
     }
@@ -222,7 +231,7 @@ impl Db {
         self.flush().map_err(|source| ArchiveError::Sled { dir: path.into(), source })?;
         match self {
             // sled's flush does not fsync.
-            Db::Sled(_) => sync_tree(path).map_err(|error| io_error(path, error)),
+            Db::Sled(..) => sync_tree(path).map_err(|error| io_error(path, error)),
             Db::Simulated(_) => Ok(()),
         }
     }
@@ -351,6 +360,28 @@ mod tests {
     };
 
     use super::Place;
+
+    #[test]
+    fn a_predecessor_is_found_while_leaves_split() {
+        let dir = tempfile::tempdir().unwrap();
+        let db = Place::Folders.open(dir.path(), 1 << 20, None).unwrap();
+        let key = |id: u64, index: u64| [id.to_be_bytes(), (!index).to_be_bytes()].concat();
+        db.apply(vec![(key(0, 1), vec![])]).unwrap();
+        let current = AtomicUsize::new(1);
+        thread::scope(|scope| {
+            let writer = scope.spawn(|| {
+                for id in 1..400 {
+                    current.store(id, Ordering::SeqCst);
+                    db.apply((1..20).map(|index| (key(id as u64, index), vec![])).collect())
+                        .unwrap();
+                }
+            });
+            while !writer.is_finished() {
+                let id = current.load(Ordering::SeqCst) as u64;
+                assert_eq!(db.last_up_to(&key(id, 1_000)).unwrap().unwrap().0, key(id - 1, 1));
+            }
+        });
+    }
 
     #[test]
     #[ignore = "slow: writes large batches"]

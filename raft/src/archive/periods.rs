@@ -46,9 +46,10 @@ pub(super) struct Periods {
 #[derive(Default)]
 struct Slot {
     open: Option<Arc<Period>>,
-    /// The handle from when this period was the newest. It is reused while a reader keeps it open, because sled cannot
-    /// open a database twice.
-    written: Weak<Period>,
+    /// Whether it was requested since the last call of [`Periods::close_idle`].
+    is_used: bool,
+    /// The previous handle. It is reused while a reader keeps it open, because sled cannot open a database twice.
+    earlier: Weak<Period>,
 }
 
 impl Periods {
@@ -144,7 +145,8 @@ impl Periods {
         }
         let mut older = self.older();
         let slot = older.entry(start).or_default();
-        if let Some(open) = slot.open.clone().or_else(|| slot.written.upgrade()) {
+        slot.is_used = true;
+        if let Some(open) = slot.open.clone().or_else(|| slot.earlier.upgrade()) {
             return Ok(open);
         }
         let open = Arc::new(open_older(&self.place, &self.dir, start)?);
@@ -171,7 +173,7 @@ impl Periods {
         begun.sync()?;
         self.place.sync(&self.dir)?;
         tracing::info!(start, dropped = gone.len(), "started a new archive period");
-        let slot = Slot { open: None, written: Arc::downgrade(&last) };
+        let slot = Slot { earlier: Arc::downgrade(&last), ..Slot::default() };
         self.older().insert(last.start, slot);
         *self.newest.write().expect("the lock is not poisoned") = Some(Arc::clone(&begun));
         drop(last);
@@ -202,6 +204,19 @@ impl Periods {
     pub(super) fn sync(&self, start: u64) -> Result<(), ArchiveError> {
         let is_there = self.older().contains_key(&start);
         if is_there { self.period(start)?.sync() } else { Ok(()) }
+    }
+
+    /// Closes the older periods that nobody has requested since the last call. Each can hold several times its cache
+    /// size, because sled keeps a page in each of 256 shards.
+    pub(super) fn close_idle(&self) {
+        let close = |slot: &mut Slot| {
+            let is_used = std::mem::take(&mut slot.is_used);
+            let period = slot.open.take_if(|_| !is_used)?;
+            slot.earlier = Arc::downgrade(&period);
+            Some(period)
+        };
+        // They are dropped after the lock is released.
+        let _idle: Vec<_> = self.older().values_mut().filter_map(close).collect();
     }
 
     /// Closes all databases.
@@ -339,6 +354,20 @@ mod tests {
         let periods = Periods::open(Place::Folders, dir.path(), retention).unwrap();
         periods.begin(35, |_| Notes::default()).unwrap();
         assert!(periods.is_kept(10) && !periods.is_kept(9));
+    }
+
+    #[test]
+    fn an_idle_period_is_closed_and_opens_again() {
+        let dir = tempfile::tempdir().unwrap();
+        let retention = Retention { period_entries: 10, periods: 3 };
+        let periods = Periods::open(Place::Folders, dir.path(), retention).unwrap();
+        periods.begin(10, |_| Notes::default()).unwrap();
+        let old = std::sync::Arc::downgrade(&periods.period(0).unwrap());
+        let is_open = [(); 2].map(|()| {
+            periods.close_idle();
+            old.upgrade().is_some()
+        });
+        assert_eq!((is_open, periods.period(0).unwrap().start), ([true, false], 0));
     }
 
     #[test]

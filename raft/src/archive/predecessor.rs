@@ -8,7 +8,8 @@ use sled::{IVec, Tree};
 /// No key has this many consecutive bytes of 255.
 const PADDING: usize = 64;
 
-/// Returns the last item whose key is less than or equal to `key`. Keys must never be removed from the tree.
+/// Returns the last item whose key is less than or equal to `key`. Keys must never be removed from the tree, and
+/// none may be added during the call.
 ///
 /// A leaf starts at a prefix of its first key. sled steps back only if `key` lies between the two, in which case the
 /// prefix is shared by `key` and its successor, and no item lies between the prefix and `key`. The search therefore

@@ -11,7 +11,7 @@ use std::{
     collections::BTreeMap,
     ffi::{c_char, c_int, c_uint, c_ulonglong, c_void},
     fs,
-    sync::atomic::{AtomicUsize, Ordering},
+    sync::atomic::{AtomicU64, AtomicUsize, Ordering},
     time::{Duration, Instant},
 };
 
@@ -34,6 +34,12 @@ struct Answers {
     /// XIDs in the order in which they happen, each with the index of its GPU. 0: that GPU falls off the bus.
     #[serde(default)]
     xids: Vec<(usize, u64)>,
+    /// Events that follow the XIDs, each with the index of its GPU and its type. Only subscribers receive them.
+    #[serde(default)]
+    events: Vec<(usize, u64)>,
+    /// Every call blocks for as long as this is set.
+    #[serde(default)]
+    hangs: bool,
 }
 
 #[derive(Deserialize)]
@@ -53,6 +59,10 @@ struct Gpu {
     mig: bool,
     #[serde(default)]
     lost: bool,
+    #[serde(default)]
+    exceeds_sram_threshold: bool,
+    #[serde(default)]
+    is_unrepairable: bool,
     /// `None`: the GPU has no ECC.
     uncorrected_ecc: Option<u64>,
     /// By the numbers of nvml.h. Those that are missing are not supported.
@@ -60,6 +70,9 @@ struct Gpu {
     fields: BTreeMap<u32, u32>,
     #[serde(default)]
     programs: Vec<u32>,
+    /// The MiB that programs use, by process ID. The others' are not reported.
+    #[serde(default)]
+    programs_mib: BTreeMap<u32, u64>,
     /// `None`: not supported.
     load_percent: Option<c_uint>,
     /// The bits of `nvmlClocksEventReasons`. `None`: not supported.
@@ -86,9 +99,17 @@ struct Fabric {
 /// How many XIDs were told.
 static TOLD: AtomicUsize = AtomicUsize::new(0);
 
+/// The types of events that the caller has registered.
+static SUBSCRIBED: AtomicU64 = AtomicU64::new(0);
+
 fn answers() -> Answers {
     let file = std::env::var_os("NVML_ANSWERS").expect("the test names a file");
-    serde_json::from_slice(&fs::read(file).unwrap()).unwrap()
+    loop {
+        match serde_json::from_slice(&fs::read(&file).unwrap()).unwrap() {
+            Answers { hangs: true, .. } => std::thread::sleep(Duration::from_millis(50)),
+            answers => return answers,
+        }
+    }
 }
 
 /// A device's handle is one more than its index.
@@ -295,6 +316,30 @@ unsafe extern "C" fn nvmlDeviceGetTotalEccErrors(
 }
 
 #[unsafe(no_mangle)]
+unsafe extern "C" fn nvmlDeviceGetSramEccErrorStatus(
+    device: nvml::nvmlDevice_t,
+    to: *mut nvml::nvmlEccSramErrorStatus_t,
+) -> c_uint {
+    let flag = gpu(device).map(|gpu| gpu.exceeds_sram_threshold.into());
+    unsafe {
+        if (*to).version == 0x100_0068 {
+            put(&raw mut (*to).bThresholdExceeded, flag)
+        } else {
+            WRONG_VERSION
+        }
+    }
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn nvmlDeviceGetUnrepairableMemoryFlag_v1(
+    device: nvml::nvmlDevice_t,
+    to: *mut c_uint,
+) -> c_uint {
+    let flag = gpu(device).map(|gpu| gpu.is_unrepairable.into());
+    unsafe { if *to == 0x100_0008 { put(to.add(1), flag) } else { WRONG_VERSION } }
+}
+
+#[unsafe(no_mangle)]
 unsafe extern "C" fn nvmlDeviceGetFieldValues(
     device: nvml::nvmlDevice_t,
     count: c_int,
@@ -319,8 +364,8 @@ unsafe extern "C" fn nvmlDeviceGetComputeRunningProcesses_v3(
     count: *mut c_uint,
     to: *mut nvml::nvmlProcessInfo_t,
 ) -> c_uint {
-    let programs = match gpu(device) {
-        Ok(gpu) => gpu.programs,
+    let (programs, programs_mib) = match gpu(device) {
+        Ok(gpu) => (gpu.programs, gpu.programs_mib),
         Err(error) => return error,
     };
     let room = unsafe { count.read() } as usize;
@@ -331,6 +376,7 @@ unsafe extern "C" fn nvmlDeviceGetComputeRunningProcesses_v3(
     for (at, pid) in programs.into_iter().enumerate() {
         let mut info: nvml::nvmlProcessInfo_t = unsafe { std::mem::zeroed() };
         info.pid = pid;
+        info.usedGpuMemory = programs_mib.get(&pid).map_or(u64::MAX, |mib| mib << 20);
         unsafe { to.add(at).write(info) };
     }
     OK
@@ -351,15 +397,19 @@ unsafe extern "C" fn nvmlDeviceGetSupportedEventTypes(
     device: nvml::nvmlDevice_t,
     to: *mut c_ulonglong,
 ) -> c_uint {
-    unsafe { put(to, gpu(device).map(|_| nvml::nvmlEventTypeXidCriticalError.into())) }
+    let types = nvml::nvmlEventTypeXidCriticalError
+        | nvml::nvmlEventTypeGpuUnavailableError
+        | nvml::nvmlEventTypeGpuRecoveryAction;
+    unsafe { put(to, gpu(device).map(|_| types.into())) }
 }
 
 #[unsafe(no_mangle)]
 extern "C" fn nvmlDeviceRegisterEvents(
     device: nvml::nvmlDevice_t,
-    _: c_ulonglong,
+    types: c_ulonglong,
     _: *mut c_void,
 ) -> c_uint {
+    SUBSCRIBED.store(types, Ordering::Relaxed);
     gpu(device).map_or_else(|error| error, |_| OK)
 }
 
@@ -374,16 +424,24 @@ unsafe extern "C" fn nvmlEventSetWait_v2(
     let (begun, before) = (Instant::now(), fs::read(&file).unwrap());
     loop {
         let told = TOLD.load(Ordering::Relaxed);
-        if let Some((index, xid)) = answers().xids.get(told) {
+        let Answers { xids, events, .. } = answers();
+        let xids = xids
+            .into_iter()
+            .map(|(index, xid)| (index, nvml::nvmlEventTypeXidCriticalError.into(), Some(xid)));
+        let events =
+            events.into_iter().filter(|(_, kind)| kind & SUBSCRIBED.load(Ordering::Relaxed) != 0);
+        if let Some((index, kind, xid)) =
+            xids.chain(events.map(|(index, kind)| (index, kind, None))).nth(told)
+        {
             TOLD.store(told + 1, Ordering::Relaxed);
             let event = nvml::nvmlEventData_t {
-                device: handle(*index),
-                eventType: nvml::nvmlEventTypeXidCriticalError.into(),
-                eventData: *xid,
+                device: handle(index),
+                eventType: kind,
+                eventData: xid.unwrap_or(0),
                 gpuInstanceId: 0,
                 computeInstanceId: 0,
             };
-            return unsafe { put(to, if *xid == 0 { Err(LOST) } else { Ok(event) }) };
+            return unsafe { put(to, if xid == Some(0) { Err(LOST) } else { Ok(event) }) };
         }
         let is_late = begun.elapsed() >= Duration::from_millis(timeout_ms.into());
         if is_late || fs::read(&file).unwrap() != before {

@@ -303,7 +303,9 @@ impl Container {
             return place
                 .folders
                 .iter()
-                .filter(|folder| self.mounts.iter().all(|mount| target(mount) != *folder))
+                .filter(|folder| {
+                    self.mounts.iter().all(|mount| place.dir.join(target(mount)) != **folder)
+                })
                 .map(|one| with(vec![("folder", one.display().to_string())]))
                 .collect();
         }

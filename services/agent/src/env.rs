@@ -23,7 +23,10 @@ use self::{
     hosts::STEP_LIST,
     values::{Env, default, join, node_list, set},
 };
-use crate::spec::{NOTICE_FILE, Spec};
+use crate::{
+    mps::MPS_DIRECTORY,
+    spec::{NOTICE_FILE, Spec},
+};
 
 /// The variable with the value that `TMPDIR` receives when a process starts without one. See `launch::tmp_dir`.
 pub(crate) const DEFAULT_TMPDIR: &str = "ROWEN_TMPDIR";
@@ -101,7 +104,7 @@ pub fn build(
         }
     }
     rowen(&mut env, task, node, port);
-    share(&mut env, task.gpu_milli);
+    share(&mut env, task.gpu_milli, place.per_worker);
     if !task.cache.is_empty() {
         set(&mut env, "ROWEN_CACHE", dir.join(crate::launch::cache::FOLDER).display());
     }
@@ -341,15 +344,22 @@ fn job_number(task: &DesiredTask, owner: &Owner) -> u64 {
     if task.job_number > 0 { task.job_number } else { owner.id }
 }
 
-/// Sets the advisory limits of a task that shares its GPU. CUDA reads the percentage if the program is an MPS client.
-/// JAX reads the fraction of the GPU's memory that it may allocate at startup.
-fn share(env: &mut Env, milli: u32) {
+/// Sets the limits that a task with a share of a GPU should follow. CUDA reads the percentage if the program is an MPS client.
+fn share(env: &mut Env, milli: u32, processes: u32) {
+    const THREADS: &str = "CUDA_MPS_ACTIVE_THREAD_PERCENTAGE";
+    // A job that submits another exports the values for its own share and directory.
+    if env.remove("ROWEN_GPU_MILLI").is_some() {
+        env.retain(|name, _| name != THREADS && name != values::JAX_MEMORY);
+    }
+    if env.get(MPS_DIRECTORY) == env.get(DEFAULT_TMPDIR) {
+        env.remove(MPS_DIRECTORY);
+    }
     if milli == 0 {
         return;
     }
     set(env, "ROWEN_GPU_MILLI", milli);
-    default(env, "CUDA_MPS_ACTIVE_THREAD_PERCENTAGE", milli.div_ceil(10));
-    default(env, "XLA_PYTHON_CLIENT_MEM_FRACTION", format!("0.{milli:03}"));
+    default(env, THREADS, milli.div_ceil(10));
+    default(env, values::JAX_MEMORY, values::jax_memory(milli, processes));
 }
 
 /// Sets the variables in [`FENCING`]. ROWEN_TASK_DIR also marks the task's processes, so that the agent can find them

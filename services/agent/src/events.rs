@@ -46,6 +46,8 @@ pub(crate) enum Event {
     SimulatedLoad(BTreeMap<u32, Load>),
     /// The CPU time (ms) and the memory (MiB) that the processes of each task have used.
     Processes(Vec<(TaskKey, (u64, u64))>),
+    /// The GPU memory of the tasks that have shares.
+    Shares(crate::tasks::shares::Sample),
     /// A measurement of a task's script and steps.
     StepUsage(TaskKey, crate::rusage::Sample),
     /// Health checks have finished. The sender fires when the leader acknowledges their results.

@@ -11,6 +11,7 @@ mod shell;
 
 // Communication with the leader.
 mod logs;
+mod mps;
 pub mod stream;
 pub mod wire;
 

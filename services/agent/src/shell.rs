@@ -209,7 +209,8 @@ impl Shell {
         core.resume(witnesses.load(), clock::boottime_ms());
         witnesses.follow(core.outage.set());
         core.suspect(gpus.handover.known()); // the agent before may have ended before it could ask the driver
-        let all_gpus = gpus.by_driver().to_vec();
+        let files = (disk.files.clone(), lease.clone());
+        let tasks = Tasks::new(config.clone(), dir.clone(), files, &gpus, found, events.clone())?;
         Ok(Shell {
             instance: format!("{}-{}", std::process::id(), clock::unix_ms()),
             core,
@@ -228,15 +229,8 @@ impl Shell {
             gpus,
             monitor: discover::Monitor::default(),
             ports: Vec::new(),
-            sessions: Sessions::new(dir.path.clone(), disk.files.clone(), events.clone()),
-            tasks: Tasks::new(
-                config.clone(),
-                dir.clone(),
-                (disk.files.clone(), lease.clone()),
-                &all_gpus,
-                found,
-                events,
-            )?,
+            sessions: Sessions::new(dir.path.clone(), disk.files.clone(), events),
+            tasks,
             lease,
             disk,
             leader: Leader::default(),
@@ -324,6 +318,7 @@ impl Shell {
                 );
                 self.tasks.meters.saw_gpus(&loads, clock::boottime_ms())
             }
+            Event::Shares(sample) => self.tasks.enforce_shares(sample, clock::boottime_ms()),
             Event::StepUsage(key, sample) => self.tasks.meters.saw_steps(key, sample),
             Event::Processes(used) => self.tasks.meters.saw_processes(used),
             Event::Fence(file, result) => self.fence.written(file, result),
@@ -368,6 +363,7 @@ impl Shell {
                 } else if wire::desire(&mut self.core, &desired, clock::boottime_ms())? {
                     self.sessions.want(&desired.tasks);
                     self.tasks.want(desired.tasks, desired.for_buyer);
+                    self.monitor.across_nodes.send_replace(self.tasks.gpus_across_nodes());
                     self.tasks.forget(&self.core);
                 } else if desired.for_buyer && desired.generation == self.core.generation() {
                     // A lease that takes an idle node changes no task, so the generation stays the same.
@@ -453,7 +449,12 @@ impl Shell {
 
     fn on_task(&mut self, key: TaskKey, phase: Phase) {
         let (is_running, has_ended) = (phase == Phase::Running, phase.ended());
+        let has_failed = matches!(phase, Phase::Exited { code, .. } if code != 0);
         self.core.observe(key, phase);
+        // The leader waits only a few seconds for a fault that explains the failure.
+        if has_failed && self.core.task(&key).is_some_and(|task| !task.gpus.is_empty()) {
+            self.monitor.poll_now();
+        }
         if is_running {
             self.tasks.is_running(key);
         }
@@ -563,6 +564,7 @@ impl Shell {
                 // A stalled disk also delays the end of a task, and has its own problem.
                 has_unkillable_task: self.tasks.meters.has_unkillable(now)
                     && self.disk.blocked_ms(now) < crate::disk::STALLED_MS,
+                unlimited_shares: self.tasks.shares.doubt.into(),
                 cache_plan: self.tasks.warm.plan_seq,
                 gpu_activity: self.tasks.meters.samples.take_news(),
                 visit: self.stay.as_ref().map(|stay| stay.visit.report(now)),
@@ -645,6 +647,7 @@ impl Shell {
             unenforced: Some(v1::UnenforcedLimits {
                 cores_and_memory: self.tasks.cgroups.unlimited.unwrap_or_default().into(),
                 gpus: self.gpus.open_to_all().unwrap_or_default().into(),
+                shares: String::new(),
             }),
             ..wire::capabilities()
         }

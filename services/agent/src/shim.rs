@@ -265,6 +265,7 @@ impl Shim {
                         self.pod.iter().for_each(PodSupervisor::mark_deleted)
                     }
                     Order::Stop(line) => self.stop(line),
+                    Order::Fail { exceeded_share } => self.fail(exceeded_share),
                     Order::Warn { warned_unix_ms, .. } if warned_unix_ms <= self.warned_unix_ms => {
                     }
                     Order::Warn { warned_unix_ms, text } => {
@@ -400,6 +401,23 @@ impl Shim {
         if any_left {
             self.children.terminate(kill_at_ms);
         }
+    }
+
+    /// Stops a task that has exceeded its share. It fails even if it exits with 0. An earlier stop keeps its grace period.
+    fn fail(&mut self, reason: String) {
+        let now = clock::boottime_ms();
+        if self.end.is_some() {
+            return;
+        }
+        let (message, cause) = (OUT_OF_MEMORY.to_owned(), EndCause::OutOfMemory);
+        self.failure = Some(Outcome { code: 128 + Signal::SIGKILL as i32, message, cause });
+        let kill_at_ms = now + self.spec.notice_ms.min(FALL_APART_MS);
+        self.stop(StopLine {
+            term_at_ms: now,
+            kill_at_ms,
+            reason,
+            cause: Some(StopKind::JobFailure.into()),
+        });
     }
 
     fn check_lease(&mut self) {

@@ -107,6 +107,12 @@ pub struct Spec {
     /// The task's share of its single GPU, in thousandths. 0 if it has whole GPUs.
     #[serde(default)]
     pub gpu_milli: u32,
+    /// The GPU memory of that share. 0 means no limit, as in the files of older builds.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub share_mib: u64,
+    /// The most processes and threads. 0 means no limit.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub max_processes: u64,
     /// Program and arguments.
     pub command: Vec<String>,
     /// The container in which the task runs. `None` if it runs directly on the node.
@@ -234,6 +240,8 @@ impl Spec {
             person: String::new(),
             gpus: Vec::new(),
             gpu_milli: 0,
+            share_mib: 0,
+            max_processes: 0,
             command: Vec::new(),
             container: None,
             container_template: None,
@@ -361,6 +369,11 @@ pub enum Order {
         /// The pod's UID.
         deleted_pod: String,
     },
+    /// Stop the task, which fails for lack of memory.
+    Fail {
+        /// How much memory of its GPU the task has used, and may use.
+        exceeded_share: String,
+    },
     /// Show a warning in the task's log and terminals.
     Warn {
         /// The shim ignores a warning that is not later than the last one.
@@ -452,6 +465,8 @@ mod tests {
             person: String::new(),
             gpus: vec![2],
             gpu_milli: 0,
+            share_mib: 0,
+            max_processes: 0,
             command: vec!["serve".into(), "--port".into()],
             container: None,
             container_template: None,

@@ -4,6 +4,7 @@
 //! which tasks run.
 
 pub(crate) mod readiness;
+pub(crate) mod shares;
 pub(crate) mod step_usage;
 pub(crate) mod usage;
 
@@ -100,6 +101,7 @@ pub(crate) struct Tasks {
     pub(crate) ports: Ports,
     pub(crate) notices: Notices,
     pub(crate) meters: Meters,
+    pub(crate) shares: shares::Shares,
     /// The leader's full description of each desired task. `core` keeps only the fields that decisions need.
     wanted: BTreeMap<TaskKey, v1::DesiredTask>,
     /// The namespaces and names of the claims whose pods have recently lost their GPUs, oldest first.
@@ -182,10 +184,11 @@ impl Tasks {
         config: Config,
         dir: Arc<AgentDir>,
         (writer, lease): (Writer, Arc<MemoryLease>),
-        gpus: &[v1::Gpu],
+        node_gpus: &Gpus,
         found: Vec<Found>,
         events: mpsc::Sender<Event>,
     ) -> anyhow::Result<Self> {
+        let gpus = node_gpus.by_driver();
         let mut living = found.iter().filter(|found| found.task.lives());
         let known_url = living.find_map(|found| notice_url(&found.spec));
         let ports =
@@ -222,6 +225,7 @@ impl Tasks {
             events,
             notices,
             meters: Meters::default(),
+            shares: shares::Shares::default(),
             wanted: BTreeMap::new(),
             revoked_claims: Vec::new(),
             texts: Texts::default(),
@@ -231,14 +235,14 @@ impl Tasks {
             finished: Arc::default(),
             tidy_at_ms: 0,
         };
-        found.into_iter().for_each(|found| tasks.adopt(found));
+        found.into_iter().for_each(|found| tasks.adopt(found, node_gpus));
         tasks.cached = Arc::new(Mutex::new(tasks.cache.keys()));
         tasks.notices.open();
         tasks.warm.start();
         Ok(tasks)
     }
 
-    fn adopt(&mut self, mut found: Found) {
+    fn adopt(&mut self, mut found: Found, gpus: &Gpus) {
         let key = wire::key_of(&found.spec);
         let stops = found.follow(self.events.clone());
         // For 0.6.0: it let the group of an instance's user read the instance's files.
@@ -272,6 +276,9 @@ impl Tasks {
         }
         self.meters.begin(key, &found.dir, &found.spec, clock::boottime_ms());
         self.meters.resume(key, &found.dir);
+        if stops.is_some() {
+            self.shares.begin(key, &found.dir, &found.spec, &gpus.discovered);
+        }
         let mut handle = Handle { stops, ..Handle::new(found.dir.clone(), &found.spec, ports) };
         if handle.stops.is_none() {
             let is_this_boot = found.spec.boot_id == self.dir.boot_id;
@@ -379,6 +386,7 @@ impl Tasks {
         ports.iter().for_each(|port| self.ports.release(*port));
         let url = notice_url(&spec).unwrap_or_default().to_owned();
         self.meters.begin(key, &dir, &spec, clock::boottime_ms());
+        self.shares.begin(key, &dir, &spec, &gpus.discovered);
         let (port, handle) = (spec.port, Handle::new(dir.clone(), &spec, ports));
         let (shim, needs) = (self.config.shim.clone(), self.needs(key, core));
         self.warm.add_kernel_cache(&mut spec, &files.task, &gpus.discovered, needs.user.as_ref());
@@ -406,6 +414,28 @@ impl Tasks {
         }
     }
 
+    /// Stops the tasks that keep exceeding their shares.
+    pub(crate) fn enforce_shares(&mut self, sample: shares::Sample, now: u64) {
+        let processes = |key: &TaskKey| {
+            let of_steps = |task: &v1::DesiredTask| task.steps.iter().map(|step| step.tasks).sum();
+            self.wanted.get(key).map_or(1, |task| wire::processes(task).max(of_steps(task)).max(1))
+        };
+        for (key, exceeded_share) in self.shares.judge(sample, processes, now) {
+            tracing::warn!(?key, exceeded_share, "stopping a task");
+            let stops = self.handles.get(&key).and_then(|handle| handle.stops.as_ref());
+            let _ = stops.map(|stops| stops.send(Order::Fail { exceeded_share }));
+        }
+    }
+
+    /// The GPUs of the tasks whose jobs can have GPUs on other nodes.
+    pub(crate) fn gpus_across_nodes(&self) -> BTreeSet<u32> {
+        let spans = |task: &&v1::DesiredTask| {
+            let mut hosts = task.rendezvous.iter().flat_map(|all| all.hosts.windows(2));
+            task.hints.contains_key("ROWEN_ROLE") || hosts.any(|pair| pair[0] != pair[1])
+        };
+        self.wanted.values().filter(spans).flat_map(|task| task.gpus.clone()).collect()
+    }
+
     /// Returns `None` if the task has ended.
     pub(crate) fn entrance(&self, key: &TaskKey) -> Option<Entrance> {
         let handle = self.handles.get(key)?;
@@ -427,6 +457,7 @@ impl Tasks {
     /// Releases the resources of a task whose processes have all exited.
     pub(crate) fn has_ended(&mut self, key: TaskKey) {
         self.warm.kernels.release(key);
+        self.shares.end(&key);
         self.meters.end(key, clock::boottime_ms());
         let Some(handle) = self.handles.get_mut(&key) else { return };
         (handle.stops, handle.prober) = (None, None);
@@ -554,6 +585,7 @@ impl Tasks {
     pub(crate) fn tidy(&mut self, core: &Core, now: u64) {
         self.meters.follow(&self.wanted, now);
         self.meters.look(now, &self.events);
+        self.shares.look(&self.config.shim, now, &self.events);
         let lives = |key: &TaskKey| self.handles.get(key).is_some_and(|task| task.stops.is_some());
         self.privacy.enforce(&self.cache, |key| self.wanted.contains_key(key) || lives(key));
         self.mounts.buyer_dirs.sweep(|key| self.wanted.contains_key(key) || lives(key));

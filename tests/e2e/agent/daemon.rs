@@ -73,6 +73,32 @@ async fn a_task_gets_the_cores_and_the_memory_that_it_asked_for() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_job_that_forks_without_end_fails_alone() {
+    let mut server = Server::start().await;
+    let agent = Agent::start(&server);
+    let (mut leader, hello) = server.welcomed().await;
+    if !hello.unlimited.is_empty() {
+        return crate::rig::skip("cgroups", &hello.unlimited);
+    }
+    leader.beat().await;
+    // A missing limit must not harm the machine. The first shell exits when it cannot fork, and leaves its children.
+    let forks = r"own=$(sed -n 's/.*:pids:/pids/p; s/^0:://p' /proc/self/cgroup | head -n 1)
+        read -r limit </sys/fs/cgroup/$own/pids.max; [ $limit -le 16384 ] || exit 9
+        (while :; do sleep 300 & done); : >full; until [ -e go ]; do sleep 0.1; done; exit 3";
+    let forker = v1::DesiredTask { gpus: vec![], ..job(1, forks) };
+    leader.want(1, vec![forker.clone()]).await;
+    while !agent.task("j1-a1-r0").join("full").exists() {
+        leader.turn().await;
+        assert!(leader.reports.iter().all(|report| report.phase() != TaskPhase::Exited));
+    }
+    leader.want(2, vec![forker, job(2, "for _ in $(seq 50); do sleep 0.1 & done; wait")]).await;
+    let other = leader.phase(TaskPhase::Exited).await;
+    assert_eq!((other.allocation, other.exit_code), (2, 0));
+    fs::write(agent.task("j1-a1-r0").join("go"), "").unwrap();
+    assert_eq!(leader.phase(TaskPhase::Exited).await.exit_code, 3);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_task_runs_in_the_image_that_its_job_names() {
     let mut server = Server::start().await;
     let agent = Agent::start(&server);

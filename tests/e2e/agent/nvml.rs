@@ -7,6 +7,7 @@ use std::{
     os::unix::fs::symlink,
     path::Path,
     process::{Command, Stdio},
+    time::Instant,
 };
 
 use rowen_agent::discover::Discovery;
@@ -66,6 +67,11 @@ fn each_gpu_is_judged_alone() {
     check(json!({ "mig": true }), mig);
     let replace = "memory row remapping failed; replace the GPU";
     check(json!({ "fields": { REMAPPED_FAILURE: 1 } }), replace);
+    check(
+        json!({ "exceeds_sram_threshold": true }),
+        "too many uncorrectable SRAM errors; replace the GPU",
+    );
+    check(json!({ "is_unrepairable": true }), "the memory cannot be repaired; replace the GPU");
     let reset = "the driver requires a GPU reset";
     check(json!({ "fields": { RECOVERY_ACTION: 1 } }), reset);
     check(json!({ "fields": { RECOVERY_ACTION: 4 } }), "");
@@ -161,6 +167,29 @@ fn xids_take_a_gpu_out_of_service() {
     assert_eq!(seen, ["XID 79, the GPU has fallen off the bus; restart the machine"]);
     child.kill().unwrap();
     child.wait().unwrap();
+}
+
+#[test]
+fn an_unavailable_gpu_and_a_new_recovery_action_are_reported_at_once() {
+    let check = |event: u64, action: u32, key: &str, expect: &str| {
+        let folder = TempDir::new().unwrap();
+        let gpus = [gpu(1, json!({ "fields": { RECOVERY_ACTION: action } }))];
+        let mut command =
+            probe(&folder, &json!({ "gpus": gpus, "events": [[0, event]] }), &["watch"]);
+        let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
+        let began = Instant::now();
+        // The second line follows the event by two seconds, and the next regular poll would take thirty.
+        let line = BufReader::new(child.stdout.take().unwrap()).lines().nth(1).unwrap().unwrap();
+        child.kill().unwrap();
+        child.wait().unwrap();
+        let seen: Value = serde_json::from_str(&line).unwrap();
+        assert!(
+            began.elapsed().as_secs() < 30 && seen[0][key].as_str().unwrap().contains(expect),
+            "{line}"
+        );
+    };
+    check(0x4000, 0, "trouble", "XID 119");
+    check(0x8000, 4, "cordon", "a GPU reset after");
 }
 
 #[test]

@@ -63,6 +63,8 @@ fn start_with(
         signals_main_only: false,
         port_range: None,
         active_environment: None,
+        share_mib: 0,
+        max_processes: 0,
         tolerance_ms: 0,
         guest_agent: None,
         boot_id: String::new(),

@@ -170,7 +170,8 @@ fn limits(node: &NodeView) -> String {
     };
     let cores = sentence("more cores and memory than they requested", &unenforced.cores_and_memory);
     let gpus = sentence("other tasks' GPUs", &unenforced.gpus);
-    [cores, gpus].into_iter().filter(|one| !one.is_empty()).collect::<Vec<_>>().join("; ")
+    let shares = sentence("more GPU memory than their shares", &unenforced.shares);
+    [cores, gpus, shares].into_iter().filter(|one| !one.is_empty()).collect::<Vec<_>>().join("; ")
 }
 
 fn gpus(gpus: &[GpuView], colour: bool) -> Printable {
@@ -218,7 +219,11 @@ mod tests {
         let cores = "tasks may use more cores and memory than they requested: --no-cgroup";
         let gpus = "tasks may use other tasks' GPUs: it is not root";
         let shown = |cores: &str, gpus: &str| {
-            let unenforced = UnenforcedLimits { cores_and_memory: cores.into(), gpus: gpus.into() };
+            let unenforced = UnenforcedLimits {
+                cores_and_memory: cores.into(),
+                gpus: gpus.into(),
+                shares: String::new(),
+            };
             limits(&NodeView::new(&Node { unenforced: Some(unenforced), ..Node::default() }))
         };
         assert_eq!(shown("", ""), "");

@@ -92,6 +92,7 @@ impl Runner {
         let path = std::env::var("PATH").unwrap_or_else(|_| "/usr/sbin:/usr/bin:/sbin:/bin".into());
         let set = [
             ("PATH", format!("{0}:{0}/{1}:{path}", tools.display(), script::BIN)),
+            (crate::mps::MPS_DIRECTORY, crate::mps::NO_MPS.into()),
             ("ROWEN_ADDR", config.servers.join(",")),
             ("ROWEN_NODE", config.node.clone()),
             ("SLURMD_NODENAME", config.node.clone()),

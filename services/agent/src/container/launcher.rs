@@ -6,7 +6,7 @@
 use std::{
     fs::{self, File},
     os::unix::{fs::DirBuilderExt as _, process::CommandExt as _},
-    path::{Path, PathBuf},
+    path::Path,
     process::{Command, ExitCode},
 };
 

@@ -6,6 +6,7 @@ use anyhow::ensure;
 use tokio::process::Command;
 
 use super::{gpu::Discovery, listing::Listing};
+use crate::mps::{MPS_DIRECTORY, NO_MPS};
 
 /// Tells a probe the indexes or UUIDs of the only GPUs that it may query.
 const VARIABLE: &str = "ROWEN_PROBE_GPUS";
@@ -49,6 +50,7 @@ pub(super) fn resolve(
 pub(super) fn probe(exe: &Path) -> Command {
     let mut command = Command::new(exe);
     command.arg("probe-gpus").envs(crate::driver_root::search_paths()).kill_on_drop(true);
+    command.env(MPS_DIRECTORY, NO_MPS);
     match RESOLVED.get().map(|own| &own.uuids).or(GIVEN.get()) {
         // Slurm numbers GPUs as NVML does.
         Some(list) => command

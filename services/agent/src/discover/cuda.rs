@@ -28,7 +28,11 @@ pub(super) fn look() -> Result<Vec<Gpu>, Error> {
         return Err(Error::Missing);
     }
     let failed = |what| move |error: result::DriverError| Error::Query(what, error.0);
-    result::init().map_err(|error| Error::Init(error.0))?;
+    result::init().map_err(|error| match error.0 {
+        // cudarc also loads the toolkit's `libcuda.so`, which is only for linking. Programs never load it.
+        sys::CUresult::CUDA_ERROR_STUB_LIBRARY => Error::Missing,
+        code => Error::Init(code),
+    })?;
     let count = result::device::get_count().map_err(failed("cuDeviceGetCount"))?;
     let mut gpus = Vec::new();
     for index in 0..count {

@@ -117,7 +117,7 @@ pub struct Fabric {
 }
 
 /// The memory usage and the processes of a GPU.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Usage {
     /// `GPU-…`.
     pub uuid: String,
@@ -125,10 +125,13 @@ pub struct Usage {
     pub memory_mib: Option<u64>,
     /// The processes that have opened the GPU.
     pub programs: Vec<Program>,
+    /// Whether the GPU has an MPS server, which can hold the memory of its clients.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_mps: bool,
 }
 
 /// A process that uses a GPU.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Program {
     /// The kernel's name of the process, which has at most 15 bytes.
     pub name: String,
@@ -136,6 +139,9 @@ pub struct Program {
     pub pid: u32,
     /// The user ID.
     pub uid: u32,
+    /// Its memory on the GPU, if the driver reports that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub memory_mib: Option<u64>,
 }
 
 impl fmt::Display for Program {
@@ -156,6 +162,9 @@ pub(super) struct Seen {
     /// See [`Gpu::cordon`].
     #[serde(default)]
     pub(super) cordon: String,
+    /// Whether the cordon is a fault for jobs that span nodes.
+    #[serde(default)]
+    pub(super) lacks_imex: bool,
     /// See [`Fabric::domain`].
     #[serde(default)]
     pub(super) nvlink_domain: Option<String>,

@@ -3,21 +3,24 @@
 //! Queries that a GPU or its driver does not support are skipped, so a GPU is unhealthy only if NVML reports a fault.
 //! Only the `probe-gpus` process calls this module.
 
-use std::{collections::BTreeMap, fs, os::unix::fs::MetadataExt, thread::sleep, time::Duration};
+use std::{
+    collections::BTreeMap, fs, io, iter, os::unix::fs::MetadataExt, sync::mpsc, thread,
+    time::Duration,
+};
 
 use nvml_wrapper::{
     Device, Nvml,
-    bitmasks::event::EventTypes,
     enum_wrappers::device::{EccCounter, MemoryError},
-    enums::{device::SampleValue, event::XidError},
+    enums::device::{SampleValue, UsedGpuMemory},
     error::NvmlError,
-    event::EventSet,
+    struct_wrappers::device::ProcessInfo,
     structs::device::FieldId,
     sys_exports::field_id,
 };
 
 use super::{
     bursts::loads_during,
+    events::Events,
     fabric,
     gpu::{Discovery, Fabric, Gpu, Load, Program, Usage, bus_id, ordered},
     recovery::Action,
@@ -106,12 +109,13 @@ pub(super) fn usage() -> Result<Vec<Usage>, NvmlError> {
 }
 
 fn used_for(device: &Device<'_>) -> Result<Usage, NvmlError> {
+    let clients = device.mps_running_compute_processes().unwrap_or_default();
+    let has_clients = !clients.is_empty();
     let mut all = device.running_compute_processes()?;
-    all.extend(device.mps_running_compute_processes().unwrap_or_default());
-    let mut pids: Vec<u32> = all.iter().map(|process| process.pid).collect();
-    pids.sort_unstable();
-    pids.dedup();
-    let (shared, pids): (Vec<u32>, Vec<u32>) = pids.into_iter().partition(|pid| shares(*pid));
+    all.extend(clients);
+    all.sort_by_key(|process| process.pid);
+    all.dedup_by_key(|process| process.pid);
+    let (shared, own): (Vec<_>, Vec<_>) = all.into_iter().partition(|process| shares(process.pid));
     // The memory of a display or an MPS server can change at any time. If the operating system manages the GPU's
     // memory, as on Grace, pages can remain after their process has exited.
     let says_nothing = !shared.is_empty()
@@ -121,7 +125,8 @@ fn used_for(device: &Device<'_>) -> Result<Usage, NvmlError> {
     Ok(Usage {
         uuid: device.uuid()?,
         memory_mib: memory_mib.ok().filter(|_| !says_nothing),
-        programs: pids.into_iter().map(program).collect(),
+        programs: own.into_iter().map(program).collect(),
+        has_mps: has_clients || !shared.is_empty(),
     })
 }
 
@@ -136,11 +141,15 @@ fn shares(pid: u32) -> bool {
     is_named && fs::metadata(file).is_ok_and(|file| file.uid() == 0)
 }
 
-fn program(pid: u32) -> Program {
+fn program(ProcessInfo { pid, used_gpu_memory, .. }: ProcessInfo) -> Program {
     let folder = format!("/proc/{pid}");
     let name = fs::read_to_string(format!("{folder}/comm")).unwrap_or_default();
     let uid = fs::metadata(folder).map_or(u32::MAX, |folder| folder.uid());
-    Program { name: name.trim_end().to_owned(), pid, uid }
+    let memory_mib = match used_gpu_memory {
+        UsedGpuMemory::Used(bytes) => Some(bytes >> 20),
+        UsedGpuMemory::Unavailable => None,
+    };
+    Program { name: name.trim_end().to_owned(), pid, uid, memory_mib }
 }
 
 /// The health of a GPU according to NVML.
@@ -161,60 +170,62 @@ pub(super) struct Health {
     pub(super) load: Option<Load>,
 }
 
-/// Calls `tell` immediately, at every event, and after the milliseconds that it has returned, until it returns `None`. Its
-/// arguments are the GPU's UUID and the number of a critical XID, if there was one, and the health of each GPU.
+/// The UUID of a GPU and its new XID, if there is one.
+type News = Result<Option<(String, u64)>, NvmlError>;
+
+/// Calls `tell` immediately, at every event, at every line of standard input, and after the milliseconds that it has
+/// returned, until it returns `None`. Its arguments are the news and the health of each GPU.
 pub(super) fn watch(
     mut tell: impl FnMut(Option<(String, u64)>, Vec<Health>) -> Option<u32>,
 ) -> Result<(), NvmlError> {
-    let nvml = Nvml::init()?;
-    let mut events = listen(&nvml)?;
-    let mut wait_ms = 0;
+    // The threads cannot be interrupted, so they end with the process.
+    let nvml: &Nvml = Box::leak(Box::new(Nvml::init()?));
+    let (events, news) = mpsc::sync_channel::<News>(0);
+    let requests = events.clone();
+    thread::spawn(move || forward(nvml, &events).or_else(|error| events.send(Err(error))).is_ok());
+    let mut next = (news.recv().unwrap_or(Ok(None)), Vec::new());
+    thread::spawn(move || {
+        io::stdin().lines().map_while(Result::ok).all(|_| requests.send(Ok(None)).is_ok())
+    });
     loop {
+        let (event, means) = next;
+        let means: Vec<(String, u32)> = means
+            .iter()
+            .filter_map(|(device, mean): &(Device<'_>, u32)| Some((device.uuid().ok()?, *mean)))
+            .collect();
+        let gpus = devices(nvml)?.iter().filter_map(|device| health(device, &means)).collect();
+        let Some(wait_ms) = tell(event?, gpus) else { return Ok(()) };
         let percent = |device: &Device<'_>| device.utilization_rates().map_or(0, |rates| rates.gpu);
-        let (event, means) = loads_during(devices(&nvml)?, percent, || events.wait(wait_ms));
-        let means: Vec<(String, u32)> =
-            means.iter().filter_map(|(device, mean)| Some((device.uuid().ok()?, *mean))).collect();
-        let event = match event {
-            Ok(event) => event.device.uuid().ok().zip(event.event_data.map(xid)),
+        let wait = || news.recv_timeout(Duration::from_millis(wait_ms.into())).unwrap_or(Ok(None));
+        next = loads_during(devices(nvml)?, percent, wait);
+    }
+}
+
+/// Sends the driver's events. The first message follows the subscription at once.
+fn forward(nvml: &Nvml, news: &mpsc::SyncSender<News>) -> Result<(), NvmlError> {
+    let mut events = Events::of(nvml, devices(nvml)?)?;
+    for wait_ms in iter::once(0).chain(iter::repeat(EVENT_WAIT_MS)) {
+        let event = match events.wait(wait_ms) {
             Err(NvmlError::Timeout) => None,
             // A GPU has fallen off the bus, so subscribe to the remaining GPUs again.
             Err(NvmlError::GpuLost) => {
-                sleep(PAUSE);
-                events = listen(&nvml)?;
+                thread::sleep(PAUSE);
+                events = Events::of(nvml, devices(nvml)?)?;
                 None
             }
-            Err(error) => return Err(error),
+            event => event?,
         };
-        let gpus = devices(&nvml)?.iter().filter_map(|device| health(device, &means)).collect();
-        let Some(next_ms) = tell(event, gpus) else { return Ok(()) };
-        wait_ms = next_ms;
-    }
-}
-
-const XIDS: EventTypes = EventTypes::CRITICAL_XID_ERROR;
-/// The pause between retries while NVML reports a lost GPU.
-const PAUSE: Duration = Duration::from_secs(1);
-
-/// Subscribes to the GPUs that support events. The others are only polled.
-fn listen(nvml: &Nvml) -> Result<EventSet<'_>, NvmlError> {
-    let mut events = nvml.create_event_set()?;
-    for device in devices(nvml)? {
-        if device.supported_event_types().is_ok_and(|types| types.contains(XIDS)) {
-            events = match device.register_events(XIDS, events) {
-                Ok(events) => events,
-                Err(error) => return Err(error.error),
-            };
+        if news.send(Ok(event)).is_err() {
+            break;
         }
     }
-    Ok(events)
+    Ok(())
 }
 
-fn xid(error: XidError) -> u64 {
-    match error {
-        XidError::Value(number) => number,
-        XidError::Unknown => 999, // NVML's own number for it
-    }
-}
+/// NVML needs a timeout for its events. Each one causes another poll.
+const EVENT_WAIT_MS: u32 = 600_000;
+/// The pause between retries while NVML reports a lost GPU.
+const PAUSE: Duration = Duration::from_secs(1);
 
 /// Returns `None` if the UUID cannot be read, because the GPU is falling off the bus. A GPU's utilization is at
 /// least its mean since the previous sample, which `means` has by UUID.
@@ -265,7 +276,9 @@ fn hardware_fault(device: &Device<'_>, action: Option<Action>) -> Option<String>
     if remapped.is_some_and(|failed| failed > 0) {
         return Some("memory row remapping failed; replace the GPU".to_owned());
     }
-    if let Some(fault) = action.and_then(Action::fault) {
+    if let Some(fault) =
+        super::memory::failure(device).map(str::to_owned).or_else(|| action?.fault())
+    {
         return Some(fault);
     }
     if action.is_some() || remapped.is_some() {

@@ -253,7 +253,7 @@ mod tests {
     fn only_of_new_gpus_the_memory_in_use_counts() {
         let dir = tempfile::tempdir().unwrap();
         let used = |uuids: &[&str], memory_mib| -> Vec<Gpu> {
-            let usage = |uuid: &str| Usage { uuid: uuid.into(), memory_mib, programs: Vec::new() };
+            let usage = |uuid: &str| Usage { uuid: uuid.into(), memory_mib, ..Usage::default() };
             let with = |gpu: Gpu| Gpu { usage: Some(usage(&gpu.uuid)), ..gpu };
             gpus(uuids).into_iter().map(with).collect()
         };

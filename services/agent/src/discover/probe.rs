@@ -15,7 +15,8 @@ use crate::{cause::GpuFault, clock, released::UNSEEN};
 const LOOK_MS: u32 = 30_000;
 
 /// Runs `probe-gpus`, which prints a [`Discovery`]. `probe-gpus usage` prints the usage of each GPU. `probe-gpus watch
-/// [XID_CATALOG]` prints a line with the state of all GPUs after each poll, until its reader exits.
+/// [XID_CATALOG]` prints a line with the state of all GPUs after each poll, until its reader exits. Each line of its
+/// input causes a poll.
 pub fn probe_main() -> ExitCode {
     let json = match std::env::args().nth(2).as_deref() {
         Some("watch") => return watch(),

@@ -18,9 +18,9 @@ use std::{
 
 use rowen_api::v1;
 use tokio::{
-    io::{AsyncBufReadExt, BufReader},
+    io::{AsyncBufReadExt, AsyncWriteExt, BufReader},
     process::Child,
-    sync::{mpsc, watch},
+    sync::{Notify, mpsc, watch},
     task::JoinHandle,
     time::sleep,
 };
@@ -28,12 +28,14 @@ use tokio::{
 use super::{
     ask::{PROBE_LIMIT, discover},
     gpu::{Discovery, Gpu, Seen, fault, has_changed},
+    silence::{self, Heard},
     simulated::{self, FAULTS_FILE},
 };
 use crate::events::Event;
 
-/// The delay before the child process is restarted. It exits, for example, when the driver is reloaded.
-const AGAIN: Duration = Duration::from_secs(60);
+/// The delay before the child process is restarted. It exits, for example, when the driver is reloaded. One restart
+/// fits between a poll and the limit of [`silence`].
+const AGAIN: Duration = Duration::from_secs(50);
 
 /// Pauses the child process, because the driver refuses to reset a GPU while an NVML client is attached.
 #[derive(Clone, Default)]
@@ -41,6 +43,9 @@ pub(crate) struct Monitor {
     is_paused: watch::Sender<bool>,
     is_attached: Arc<AtomicBool>,
     is_unverified: Arc<AtomicBool>,
+    poll: Arc<Notify>,
+    /// The GPUs of jobs that span nodes.
+    pub(crate) across_nodes: watch::Sender<BTreeSet<u32>>,
 }
 
 impl Monitor {
@@ -52,6 +57,11 @@ impl Monitor {
                 "the GPU monitor pauses while the node is drained or in repair"
             );
         }
+    }
+
+    /// Polls the driver without waiting for the next interval.
+    pub(crate) fn poll_now(&self) {
+        self.poll.notify_one();
     }
 
     /// Whether the child process is running.
@@ -86,16 +96,39 @@ pub(crate) async fn run(
         simulated::watch(&dir.join(FAULTS_FILE), &gpus, &events).await;
         return pending().await;
     }
+    let heard = Heard::default();
+    tokio::select! {
+        found = keep_listening(exe, xids, gpus, &events, monitor, &heard) => found,
+        never = silence::guard(&heard, &events) => never,
+    }
+}
+
+async fn keep_listening(
+    exe: PathBuf,
+    xids: Option<PathBuf>,
+    gpus: Vec<Gpu>,
+    events: &mpsc::Sender<Event>,
+    monitor: Monitor,
+    heard: &Heard,
+) -> Vec<Gpu> {
+    // Without NVML, the monitor never reports.
+    let has_nvml = gpus.iter().any(|gpu| gpu.driver_version.is_some());
+    let discovered = gpus.iter().cloned().map(super::wire).map(super::trouble_of).collect();
+    let mut last = Some(v1::GpuHealth { gpus: discovered }).filter(|_| has_nvml);
     let mut look = None;
     loop {
         monitor.is_unverified.store(!gpus.is_empty(), Relaxed);
         monitor.until_paused_is(false).await;
+        if last.is_some() {
+            heard.send_replace(last.take());
+        }
         crate::driver_root::refresh().await;
         let mut child = spawn(&exe, xids.as_deref());
         monitor.is_attached.store(child.is_some(), Relaxed);
         let until_restart = async {
             if let Some(child) = &mut child
-                && let Some(found) = listen(child, &exe, &gpus, &events, &monitor, &mut look).await
+                && let Some(found) =
+                    listen(child, &exe, &gpus, (events, heard), &monitor, &mut look).await
             {
                 return Some(found);
             }
@@ -106,7 +139,10 @@ pub(crate) async fn run(
         };
         tokio::select! {
             found = until_restart => if let Some(found) = found { return found },
-            () = monitor.until_paused_is(true) => look.take().iter().for_each(JoinHandle::abort),
+            () = monitor.until_paused_is(true) => {
+                look.take().iter().for_each(JoinHandle::abort);
+                last = heard.send_replace(None);
+            }
         }
         if let Some(mut child) = child {
             let _ = child.kill().await; // This also waits for the exit, which detaches it.
@@ -118,7 +154,7 @@ pub(crate) async fn run(
 fn spawn(exe: &Path, xids: Option<&Path>) -> Option<Child> {
     let mut command = super::allocation::probe(exe);
     command.arg("watch").args(xids);
-    command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
+    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
     command.spawn().ok()
 }
 
@@ -137,11 +173,12 @@ async fn listen(
     child: &mut Child,
     exe: &Path,
     gpus: &[Gpu],
-    events: &mpsc::Sender<Event>,
+    (events, heard): (&mpsc::Sender<Event>, &Heard),
     monitor: &Monitor,
     look: &mut Look,
 ) -> Option<Vec<Gpu>> {
     let mut lines = BufReader::new(child.stdout.take()?).lines();
+    let mut requests = child.stdin.take()?;
     let known = |uuid: &str| {
         gpus.iter().find(|gpu| gpu.uuid.eq_ignore_ascii_case(uuid) && !gpu.is_missing())
     };
@@ -156,6 +193,10 @@ async fn listen(
     loop {
         let line = tokio::select! {
             line = lines.next_line() => line.ok()??,
+            () = monitor.poll.notified() => {
+                requests.write_all(b"\n").await.ok()?;
+                continue;
+            }
             found = looked(look) => match found.iter().any(is_new) {
                 true => return Some(found),
                 false => continue,
@@ -180,7 +221,9 @@ async fn listen(
         let now =
             pairs().filter(|(_, seen)| seen.is_degraded).map(|(gpu, _)| gpu.ordinal).collect();
         log_bandwidth(&mut degraded, now);
-        events.send(Event::GpuHealth(health(gpus, &seen))).await.ok()?;
+        let health = health(gpus, &seen, &monitor.across_nodes.borrow());
+        heard.send_replace(Some(health.clone()));
+        events.send(Event::GpuHealth(health)).await.ok()?;
         let loads = pairs().filter_map(|(gpu, seen)| Some((gpu.ordinal, seen.load.clone()?)));
         events.send(Event::GpuLoad(loads.collect())).await.ok()?;
         // NVML may list a GPU that CUDA cannot use yet, so a full discovery must confirm it.
@@ -215,7 +258,7 @@ fn log_bandwidth(degraded: &mut BTreeSet<u32>, now: BTreeSet<u32>) {
 
 /// The health of each GPU. A GPU that the driver no longer lists has fallen off the bus. If it was already missing at
 /// the discovery, its device file is unknown, so only a new discovery returns it to service.
-fn health(gpus: &[Gpu], seen: &[Seen]) -> v1::GpuHealth {
+fn health(gpus: &[Gpu], seen: &[Seen], across_nodes: &BTreeSet<u32>) -> v1::GpuHealth {
     let of = |gpu: &Gpu| {
         let found = seen.iter().find(|seen| seen.uuid.eq_ignore_ascii_case(&gpu.uuid));
         let found = found.filter(|_| !gpu.is_missing());
@@ -223,6 +266,13 @@ fn health(gpus: &[Gpu], seen: &[Seen]) -> v1::GpuHealth {
             None => (gpu.missing_fault(), false),
             Some(seen) if seen.trouble.is_empty() && gpu.is_unseen() => {
                 fault(&gpu.trouble, &seen.cordon)
+            }
+            Some(seen)
+                if seen.trouble.is_empty()
+                    && seen.lacks_imex
+                    && across_nodes.contains(&gpu.ordinal) =>
+            {
+                (seen.cordon.clone(), false)
             }
             Some(seen) => fault(&seen.trouble, &seen.cordon),
         };
@@ -251,10 +301,29 @@ mod tests {
             trouble: trouble.into(),
             ..Seen::default()
         };
-        let health =
-            health(&gpus, &[seen("gpu-2", "XID 79"), seen("GPU-0", ""), seen("GPU-3", "")]);
+        let health = health(
+            &gpus,
+            &[seen("gpu-2", "XID 79"), seen("GPU-0", ""), seen("GPU-3", "")],
+            &BTreeSet::new(),
+        );
         let said: Vec<_> = health.gpus.iter().map(|gpu| gpu.trouble.as_str()).collect();
         let missing = |address| format!("no longer listed by the driver (PCI address {address})");
         assert_eq!(said, ["", &missing("01"), "XID 79", &missing("03")]);
+    }
+
+    #[test]
+    fn a_failed_imex_domain_stops_only_jobs_that_span_nodes() {
+        let gpus =
+            [0, 1].map(|ordinal| Gpu { ordinal, uuid: format!("GPU-{ordinal}"), ..Gpu::default() });
+        let seen = gpus.clone().map(|gpu| Seen {
+            uuid: gpu.uuid,
+            cordon: "IMEX".into(),
+            lacks_imex: true,
+            ..Seen::default()
+        });
+        let health = health(&gpus, &seen, &[1].into()).gpus;
+        let said: Vec<_> =
+            health.iter().map(|gpu| (&*gpu.trouble, gpu.lets_tasks_finish)).collect();
+        assert_eq!(said, [("IMEX", true), ("IMEX", false)]);
     }
 }

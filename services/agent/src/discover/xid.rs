@@ -64,8 +64,9 @@ impl Catalogue {
         self.0.get(&xid).map_or("CONTACT_SUPPORT", |entry| &*entry.resolution)
     }
 
-    pub(super) fn is_nvlink(&self, xid: u64) -> bool {
-        self.resolution(xid).starts_with("WORKFLOW_NVLINK")
+    /// Whether the number alone does not show that the GPU is faulty.
+    pub(super) fn is_undecided(&self, xid: u64) -> bool {
+        self.resolution(xid).starts_with("WORKFLOW_NVLINK") || !self.0.contains_key(&xid)
     }
 
     pub(super) fn verdict(&self, xid: u64) -> Verdict {

@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 
 use super::{
+    events::FIRMWARE_TIMEOUT,
     gpu::Seen,
     nvml::Health,
     recovery::Action,
@@ -74,7 +75,8 @@ impl XidFaults {
     /// Confirms or clears a GPU's earlier fault.
     fn update(&mut self, gpu: &Health, now_ms: u64) {
         let Some(fault) = self.faults.get_mut(&gpu.uuid) else { return };
-        let is_sound = gpu.action == Some(Action::NONE);
+        // The driver requests a reset only after three timeouts of the firmware.
+        let is_sound = gpu.action == Some(Action::NONE) && fault.xid != FIRMWARE_TIMEOUT;
         let needs_reset = self.catalogue.verdict(fault.xid) == Verdict::UntilReset;
         if fault.decide_at_ms.take_if(|at_ms| now_ms >= *at_ms).is_some() {
             fault.is_confirmed = true;
@@ -88,10 +90,10 @@ impl XidFaults {
         let verdict = self.catalogue.verdict(xid);
         let is_fault = match verdict {
             Verdict::Sound => false,
-            // Corrected and fatal NVLink errors have the same numbers, so the driver decides. If it requests an
+            // Corrected and fatal NVLink errors have the same numbers, so the driver decides, as for a new XID. If it requests an
             // action only later, the next poll reports that request.
             Verdict::UntilEmpty => {
-                !(gpu.action == Some(Action::NONE) && self.catalogue.is_nvlink(xid))
+                !(gpu.action == Some(Action::NONE) && self.catalogue.is_undecided(xid))
             }
             Verdict::UntilReset => true,
         };
@@ -133,7 +135,18 @@ impl XidFaults {
             }
         }
         let (nvlink_domain, is_degraded) = (fabric.domain, fabric.is_degraded);
-        Seen { uuid, trouble, load, cordon, nvlink_domain, is_degraded, minor, driver_version }
+        let lacks_imex = action == Some(Action::RECOVER_IMEX);
+        Seen {
+            uuid,
+            trouble,
+            load,
+            cordon,
+            lacks_imex,
+            nvlink_domain,
+            is_degraded,
+            minor,
+            driver_version,
+        }
     }
 }
 
@@ -199,6 +212,7 @@ mod tests {
             check(&errors, &["cordon"; 5]);
         }
         check(&[(154, drain, true), (154, Some(1), true)], &["cordon", "stop"]);
+        check(&[(154, Some(5), true)], &["cordon"]);
     }
 
     #[test]
@@ -217,7 +231,8 @@ mod tests {
             check_end((xid, none, true), (0, none, false), ["cordon", "stop", "ok"]);
             check_end((xid, none, true), (45, none, true), ["cordon", "stop", "ok"]);
         }
-        check(&[(119, none, true); 4], &["cordon", "cordon", "stop", "stop"]);
+        check_end((119, none, true), (0, none, false), ["cordon", "stop", "stop"]);
+        check(&[(162, none, true), (165, None, true), (186, none, true)], &["ok"; 3]);
         check(&[(145, none, true), (74, none, true), (0, none, true)], &["ok"; 3]);
     }
 

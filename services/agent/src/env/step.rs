@@ -10,7 +10,7 @@ use super::{
     ADAPTERS, DEFAULT_TMPDIR, FENCING, Place,
     hosts::{HostLists, JOB_LISTS, List, MAX_VALUE_BYTES, STEP_LIST, use_own_files},
     jax, ranks, torchrun,
-    values::{Env, counts_text, join, node_list, set},
+    values::{Env, JAX_MEMORY, counts_text, jax_memory, join, node_list, set},
 };
 use crate::spec::Spec;
 
@@ -148,6 +148,10 @@ pub(crate) fn of_step(
         set(&mut kept, "SLURM_JOB_NUM_NODES", counts.len());
     }
     describe_cpu_binding(&mut kept, worker, launch);
+    let of_worker = jax_memory(worker.gpu_milli, worker.processes.len() as u32);
+    if worker.gpu_milli > 0 && base.get(JAX_MEMORY) == Some(&of_worker) {
+        set(&mut kept, JAX_MEMORY, jax_memory(worker.gpu_milli, step.tasks));
+    }
     let has_own_adapters = base.get(ADAPTERS) != worker.binding.adapters_of(&worker.gpus).as_ref();
     if !has_own_adapters {
         kept.remove(ADAPTERS);

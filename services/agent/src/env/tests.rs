@@ -296,6 +296,12 @@ fn a_share_of_a_gpu() {
     let told = ["ROWEN_GPU_MILLI", "CUDA_MPS_ACTIVE_THREAD_PERCENTAGE", "CUDA_VISIBLE_DEVICES"];
     assert_eq!(told.map(|name| env[name].as_str()), ["255", "26", "GPU-3"]);
     assert_eq!(env["XLA_PYTHON_CLIENT_MEM_FRACTION"], "0.1");
+    // The processes divide the share, also if a job with a larger one has submitted this job.
+    let task = DesiredTask { processes_per_worker: 2, env: Default::default(), ..task };
+    let brought = [("ROWEN_GPU_MILLI", "900"), ("XLA_PYTHON_CLIENT_MEM_FRACTION", "0.900")];
+    let brought = brought.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
+    let env = build(&task, &Node { brought: &brought, ..node }, Path::new("/d"), 0, 0);
+    assert_eq!(env["XLA_PYTHON_CLIENT_MEM_FRACTION"], "0.127");
 }
 
 #[test]

@@ -53,6 +53,14 @@ pub(super) fn default(env: &mut Env, name: &str, value: impl ToString) {
     env.entry(name.to_owned()).or_insert_with(|| value.to_string());
 }
 
+/// The fraction of the GPU's memory that JAX allocates when a process starts.
+pub(super) const JAX_MEMORY: &str = "XLA_PYTHON_CLIENT_MEM_FRACTION";
+
+/// The value of [`JAX_MEMORY`] for each of the processes that have one share.
+pub(super) fn jax_memory(milli: u32, processes: u32) -> String {
+    format!("0.{:03}", (milli / processes.max(1)).max(1))
+}
+
 pub(super) fn join(items: impl Iterator<Item = impl ToString>) -> String {
     items.map(|item| item.to_string()).collect::<Vec<_>>().join(",")
 }

@@ -201,11 +201,12 @@ mod tests {
     use super::*;
 
     fn program(name: &str, uid: u32) -> Program {
-        Program { name: name.to_owned(), pid: 7, uid }
+        Program { name: name.to_owned(), pid: 7, uid, memory_mib: None }
     }
 
     fn says(idle_mib: Option<u64>, memory_mib: Option<u64>, programs: &[Program]) -> String {
-        let usage = Usage { uuid: "GPU-A".into(), memory_mib, programs: programs.to_vec() };
+        let usage =
+            Usage { uuid: "GPU-A".into(), memory_mib, programs: programs.to_vec(), has_mps: false };
         let mut known = Known { uuid: "gpu-a".into(), idle_mib, found: "" };
         let services = [name("health-daemon-of-the-site")];
         check(&Ok(vec![usage]), &mut known, &services).map_or_else(|left| left, str::to_owned)
@@ -234,7 +235,12 @@ mod tests {
     #[test]
     fn a_gpu_that_stays_unclean_is_reported() {
         let (events, _) = crate::events::queue();
-        let usage = |programs| Usage { uuid: "GPU-A".into(), memory_mib: Some(0), programs };
+        let usage = |programs| Usage {
+            uuid: "GPU-A".into(),
+            memory_mib: Some(0),
+            programs,
+            has_mps: false,
+        };
         let gpu = Gpu { uuid: "GPU-A".into(), usage: Some(usage(vec![])), ..Gpu::default() };
         let mut handover = Handover::new("none".into(), &[], &[gpu], events);
         handover.is_looking = true; // Simulate a hung driver.

@@ -95,3 +95,24 @@ fn raise_hard(resource: Resource, soft: impl FnOnce(u64) -> u64) {
         let _ = setrlimit(resource, soft.min(hard), hard);
     }
 }
+
+/// The most processes and threads of all tasks together. The rest of what the kernel allows keeps the node working.
+pub(crate) fn of_all_tasks() -> u64 {
+    let pids = procfs::sys::kernel::pid_max().map_or(u64::MAX, |pids| pids as u64);
+    let threads = procfs::sys::kernel::threads_max().map_or(u64::MAX, u64::from);
+    pids.min(threads) / 8 * 7
+}
+
+/// The most processes and threads of a task. It follows the task's part of the node, so that a job with several workers
+/// there cannot take those of other jobs.
+pub(crate) fn processes(task: &rowen_api::v1::DesiredTask, node_gpus: usize) -> u64 {
+    // More would take gigabytes of the kernel's memory.
+    let of_node = (of_all_tasks() / 8 * 7).min(262_144);
+    let cpus = nix::unistd::sysconf(nix::unistd::SysconfVar::_NPROCESSORS_ONLN).ok().flatten();
+    let milli = match (task.gpus.len() as u64, task.gpu_milli) {
+        (0, _) => u64::from(task.cpus) * 1_000 / cpus.unwrap_or(1) as u64,
+        (gpus, 0) => gpus * 1_000 / node_gpus as u64,
+        (_, milli) => u64::from(milli) / node_gpus as u64,
+    };
+    of_node * milli.clamp(1_000 / 16, 1_000) / 1_000
+}

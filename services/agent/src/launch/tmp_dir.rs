@@ -19,6 +19,7 @@ use sha2::{Digest as _, Sha256};
 
 use crate::{
     env::DEFAULT_TMPDIR,
+    mps::MPS_DIRECTORY,
     spec::{OwnerKind, Spec},
     user,
 };
@@ -42,6 +43,10 @@ pub(crate) fn prepare(spec: &mut Spec, task_dir: &Path) -> io::Result<()> {
     spec.isolation.scratch = is_scratch.then(|| dir.clone());
     for env in &mut spec.processes {
         env.insert(DEFAULT_TMPDIR.to_owned(), dir.display().to_string());
+        // Only shares use the node's MPS daemon. Another job can start its own in this directory.
+        if spec.gpu_milli == 0 {
+            env.entry(MPS_DIRECTORY.to_owned()).or_insert_with(|| dir.display().to_string());
+        }
         // The variable is missing only if the agent has none and its user has no account.
         env.entry("HOME".to_owned()).or_insert_with(|| dir.display().to_string());
     }

@@ -38,6 +38,10 @@ impl Tree {
         tasks.map(read).collect()
     }
 
+    pub(crate) fn contains(&self, pid: u32) -> bool {
+        i32::try_from(pid).is_ok_and(|pid| self.below.contains_key(&pid))
+    }
+
     /// The CPU time so far (ms) and the current memory usage (MiB) of the whole task.
     pub(crate) fn total(&self) -> (u64, u64) {
         let mut sum = ProcessUsage { memory_kib: 0, ..usage(&self.shim.1) };

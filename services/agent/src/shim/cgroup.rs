@@ -1,4 +1,4 @@
-//! Manages a task's cgroups, which limit its CPU and memory and can kill all of its processes at once.
+//! Manages a task's cgroups, which limit its CPU, memory and processes and can kill all of its processes at once.
 //!
 //! A kernel may provide cgroup v2 (one directory for all controllers), cgroup v1 (one hierarchy per controller), or
 //! both. The task gets a directory in every hierarchy where the agent may create one. Nothing else depends on cgroups:
@@ -14,7 +14,7 @@ use nix::unistd::{AccessFlags, access};
 use procfs::{FromBufRead, MountEntry, ProcessCGroup, ProcessCGroups};
 
 use super::{cpuset, scope::Scope};
-use crate::{process, spec::Spec};
+use crate::{launch::limits, process, spec::Spec};
 
 /// The accounting period of a CPU quota, in microseconds.
 const CPU_PERIOD_US: u64 = 100_000;
@@ -54,13 +54,15 @@ impl Cgroups {
         }
     }
 
-    /// Kills all processes in the cgroups at once, unless the shim is one of them. This requires cgroup v2.
+    /// Kills all processes in the cgroups at once, unless the shim is one of them. With cgroup v1, this only prevents new
+    /// ones, so that a fork bomb cannot replace those that are killed singly.
     pub(super) fn kill(&self) {
         let trees = Tree::all();
-        for (path, _) in self.own.iter().filter(|(path, _)| path.join("cgroup.kill").exists()) {
-            if !trees.iter().any(|tree| tree.home == *path) {
-                let _ = fs::write(path.join("cgroup.kill"), "1");
-            }
+        for (path, _) in
+            self.own.iter().filter(|(own, _)| trees.iter().all(|tree| tree.home != *own))
+        {
+            let _ = fs::write(path.join("pids.max"), "0");
+            let _ = fs::write(path.join("cgroup.kill"), "1");
         }
     }
 
@@ -99,6 +101,10 @@ fn limit(path: &Path, spec: &Spec) {
             let _ = fs::write(file, value);
         }
     };
+    if spec.max_processes > 0 {
+        write("pids.max", spec.max_processes.to_string());
+        write("../pids.max", limits::of_all_tasks().to_string());
+    }
     if spec.cpus > 0 {
         let quota_us = u64::from(spec.cpus) * CPU_PERIOD_US;
         write("cpu.max", format!("{quota_us} {CPU_PERIOD_US}"));
@@ -224,7 +230,12 @@ fn below(own: &Path) -> Result<(PathBuf, Vec<String>), &'static str> {
 
 fn enable(path: &Path) -> io::Result<()> {
     let file = path.join("cgroup.subtree_control");
-    if file.exists() { fs::write(file, "+cpu +memory") } else { Ok(()) }
+    if !file.exists() {
+        return Ok(());
+    }
+    fs::write(&file, "+cpu +memory")?;
+    let _ = fs::write(file, "+pids");
+    Ok(())
 }
 
 /// A cgroup hierarchy that can limit or kill a task.
@@ -251,7 +262,7 @@ fn trees(mounts: &str, cgroups: &str) -> Vec<Tree> {
     let mounts: Vec<MountEntry> = parsed.flatten().collect();
     let tree = |ProcessCGroup { controllers, pathname, .. }| {
         let is_of_use =
-            |name: &String| ["cpu", "memory", "devices", CPUSET].contains(&name.as_str());
+            |name: &String| ["cpu", "memory", "devices", "pids", CPUSET].contains(&name.as_str());
         if !controllers.is_empty() && !controllers.iter().any(is_of_use) {
             return None;
         }

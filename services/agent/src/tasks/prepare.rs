@@ -5,14 +5,14 @@ use std::path::PathBuf;
 use anyhow::Context as _;
 use rowen_api::{accounts::is_buyers, v1};
 
-use super::{Tasks, launch_files::LaunchFiles, separation::Separation, shims, task_dir};
+use super::{Tasks, launch_files::LaunchFiles, separation::Separation, shares, shims, task_dir};
 use crate::{
     agent_dir::ENDLESS_LEASE,
     binding, container,
     core::{Core, TaskKey},
     env,
     gpus::Gpus,
-    launch::{outputs, root_buyers, script},
+    launch::{limits, outputs, root_buyers, script},
     spec::{OwnerKind, Spec},
     user, wire,
 };
@@ -97,6 +97,8 @@ impl Tasks {
             person: task.user.clone(),
             gpus: task.gpus.clone(),
             gpu_milli: task.gpu_milli,
+            share_mib: shares::amount_mib(&gpus.discovered, &task.gpus, task.gpu_milli),
+            max_processes: limits::processes(seeing, gpus.uuids().len()),
             command,
             container: None,
             container_template: None,

@@ -202,7 +202,11 @@ async fn pass_checks(
 /// Resolves when a task that has not started is stopped. Other orders are dropped, because they are sent again when it runs.
 async fn stopped(orders: &mut mpsc::UnboundedReceiver<Order>) {
     while let Some(
-        Order::Signal { .. } | Order::Warn { .. } | Order::Pod(_) | Order::PodDeleted { .. },
+        Order::Signal { .. }
+        | Order::Warn { .. }
+        | Order::Fail { .. }
+        | Order::Pod(_)
+        | Order::PodDeleted { .. },
     ) = orders.recv().await
     {}
 }

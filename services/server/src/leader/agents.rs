@@ -114,6 +114,7 @@ struct Observed {
     cache_keys: cache_keys::CacheKeys,
     lacks_witnesses: bool,
     has_unkillable_task: bool,
+    unlimited_shares: String,
     monitors_gpus: bool,
     has_gpu_monitor: bool,
     /// The distinct NVLink domains that the GPUs report.
@@ -199,6 +200,7 @@ impl Connection {
         observed.private_files.observe(heartbeat);
         observed.lacks_witnesses = heartbeat.lacks_witnesses;
         observed.disk = heartbeat.disk;
+        observed.unlimited_shares = heartbeat.unlimited_shares.chars().take(255).collect();
         observed.has_unkillable_task = heartbeat.has_unkillable_task;
         if !heartbeat.gpu_activity.is_empty() {
             observed.gpu_activity = (crate::system_time::boot_ms(), heartbeat.gpu_activity.clone());
@@ -390,9 +392,16 @@ impl Sessions {
         &self,
         node: NodeId,
     ) -> (Vec<Gpu>, String, Option<rowen_api::v1::UnenforcedLimits>) {
-        let describe =
-            |one: &Machine| (one.hardware.clone(), one.unlimited.clone(), one.unenforced.clone());
-        self.get(node).map(|one| describe(&one.machine)).unwrap_or_default()
+        let Some(one) = self.get(node) else { return Default::default() };
+        let (mut unlimited, mut unenforced) =
+            (one.machine.unlimited.clone(), one.machine.unenforced.clone());
+        let shares = lock(&one.observed).unlimited_shares.clone();
+        if !shares.is_empty() {
+            unlimited +=
+                &format!("{}shares: {shares}", if unlimited.is_empty() { "" } else { "; " });
+            unenforced.get_or_insert_default().shares = shares;
+        }
+        (one.machine.hardware.clone(), unlimited, unenforced)
     }
 
     fn nodes_with(&self, condition: fn(&Observed) -> bool) -> Vec<NodeId> {

@@ -110,9 +110,9 @@ impl Machine {
         let machine = Machine(TempDir::new().unwrap());
         let (dir, shim) = (machine.0.path().display(), crate::rig::ROWEN);
         let script = format!(
-            "#!/bin/sh\ncd {dir}\ncase \"$1 $2\" in\n'probe-gpus ') cat found ;;\n\
+            "#!/bin/sh\ncd {dir}\n[ $1 != probe-gpus ] || echo $CUDA_MPS_PIPE_DIRECTORY >>mps\ncase \"$1 $2\" in\n'probe-gpus ') cat found ;;\n\
              'probe-gpus usage') cat usage ;;\n\
-             'probe-gpus watch') until cat seen; do sleep 0.1; done; exec sleep 1000 ;;\n\
+             'probe-gpus watch') until cat seen; do sleep 0.1; done; while read -r _; do cat seen; done ;;\n\
              *) exec {shim} \"$@\" ;;\nesac\n"
         );
         let program = machine.0.path().join("program");
@@ -134,8 +134,14 @@ impl Machine {
         let gpu = |ordinal| {
             let uuid = format!("GPU-{ordinal}");
             let usage =
-                discover::Usage { uuid: uuid.clone(), memory_mib: Some(4), programs: vec![] };
-            discover::Gpu { ordinal, uuid, usage: Some(usage), ..Default::default() }
+                discover::Usage { uuid: uuid.clone(), memory_mib: Some(4), ..Default::default() };
+            discover::Gpu {
+                ordinal,
+                uuid,
+                memory_mib: 80_000,
+                usage: Some(usage),
+                ..Default::default()
+            }
         };
         let found =
             discover::Discovery { gpus: (0..gpus).map(gpu).collect(), ..Default::default() };
@@ -144,10 +150,15 @@ impl Machine {
 
     /// Sets the memory usage and the processes of the first GPU.
     fn used(&self, memory_mib: u64, programs: &[&str]) {
-        let program = |name: &&str| discover::Program { name: (*name).into(), pid: 7, uid: 0 };
+        let program =
+            |name: &&str| discover::Program { name: (*name).into(), pid: 7, ..Default::default() };
         let programs = programs.iter().map(program).collect();
-        let usage =
-            discover::Usage { uuid: "GPU-0".into(), memory_mib: Some(memory_mib), programs };
+        let usage = discover::Usage {
+            uuid: "GPU-0".into(),
+            memory_mib: Some(memory_mib),
+            programs,
+            has_mps: false,
+        };
         self.say("usage", serde_json::to_string(&[usage]).unwrap());
     }
 }
@@ -298,4 +309,56 @@ async fn a_crashed_gpu_probe_is_reported_in_one_line() {
         .await;
     let missing = look(&dir.path().join("none")).await.note.unwrap();
     assert!(missing.contains("could not be run") && missing.lines().count() == 1, "{missing}");
+}
+
+/// Starts an agent whose only GPU is healthy and empty.
+async fn with_one_gpu(server: &mut Server, agent: &mut Agent) -> (Machine, super::rig::Leader) {
+    let machine = Machine::start(agent, server);
+    let _first = server.welcomed().await;
+    machine.used(4, &[]);
+    machine.find(1);
+    machine.say("seen", "[{\"uuid\":\"GPU-0\",\"trouble\":\"\"}]\n".into());
+    (machine, server.welcomed().await.0)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_failed_task_makes_the_monitor_poll_and_no_process_reaches_an_mps_daemon() {
+    let mut server = Server::start().await;
+    let mut agent = Agent { dir: TempDir::new().unwrap(), running: None };
+    let (machine, mut leader) = with_one_gpu(&mut server, &mut agent).await;
+    let script = r#"until [ -e go ]; do sleep 0.05; done; [ "$CUDA_MPS_PIPE_DIRECTORY" = "$TMPDIR" ] && exit 3"#;
+    leader.want(1, vec![job(1, script)]).await;
+    leader.phase(TaskPhase::Running).await;
+    machine.say("seen", "[{\"uuid\":\"GPU-0\",\"trouble\":\"needs a reset\"}]\n".into());
+    fs::write(agent.task("j1-a1-r0").join("go"), "").unwrap();
+    assert_eq!(leader.phase(TaskPhase::Exited).await.exit_code, 3);
+    while leader.health != ["needs a reset"] {
+        leader.turn().await;
+    }
+    assert!(fs::read_to_string(machine.0.path().join("mps")).unwrap().starts_with("/nonexistent"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_task_that_exceeds_its_share_is_stopped_and_its_neighbor_continues() {
+    let mut server = Server::start().await;
+    let mut agent = Agent { dir: TempDir::new().unwrap(), running: None };
+    let (machine, mut leader) = with_one_gpu(&mut server, &mut agent).await;
+    let share =
+        |id| DesiredTask { gpu_milli: 250, ..job(id, "trap 'exit 0' TERM; sleep 300 & wait") };
+    leader.want(1, vec![share(1), share(2)]).await;
+    leader.phase(TaskPhase::Running).await;
+    leader.phase(TaskPhase::Running).await;
+    let pids = ["j1-a1-r0", "j2-a1-r0"].map(|task| agent.status(task).processes[0].pid);
+    let program =
+        |(pid, mib)| serde_json::json!({"name": "python", "pid": pid, "uid": 0, "memory_mib": mib});
+    let programs = [(pids[0], 21_024), (pids[1], 21_025)].map(program);
+    machine.say("usage", serde_json::json!([{"uuid": "GPU-0", "programs": programs}]).to_string());
+    while alive(pids[1]) {
+        assert!(alive(pids[0]));
+        leader.turn().await;
+    }
+    let end = leader.phase(TaskPhase::Exited).await;
+    let message = "out of memory: used 21025 MiB of a shared GPU, but its share is 20000 MiB";
+    assert_eq!((end.allocation, end.exit_code, &*end.message), (2, 137, message));
+    assert!(end.cause() == v1::EndCause::OutOfMemory && alive(pids[0]));
 }
