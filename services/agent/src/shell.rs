@@ -62,7 +62,9 @@ async fn run_until(config: Config, shutdown: BoxFuture<'static, ()>) -> anyhow::
     }
     tokio::pin!(shutdown);
     let (mut seen, mut stay) = (None, config.guest.as_ref().map(Stay::new).transpose()?);
-    while let Some(gpus) = serve(config.clone(), seen, &mut stay, shutdown.as_mut()).await? {
+    while let Some(gpus) =
+        Box::pin(serve(config.clone(), seen, &mut stay, shutdown.as_mut())).await?
+    {
         tracing::info!("the GPUs or their driver have changed; restarting the agent to use them");
         seen = Some(gpus);
     }
