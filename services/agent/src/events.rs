@@ -47,7 +47,7 @@ pub(crate) enum Event {
     /// The CPU time (ms) and the memory (MiB) that the processes of each task have used.
     Processes(Vec<(TaskKey, (u64, u64))>),
     /// The GPU memory of the tasks that have shares.
-    Shares(crate::tasks::shares::Sample),
+    Shares(ShareSample),
     /// A measurement of a task's script and steps.
     StepUsage(TaskKey, crate::rusage::Sample),
     /// Health checks have finished. The sender fires when the leader acknowledges their results.
@@ -70,6 +70,14 @@ pub(crate) enum Event {
     Sources(v1::SourceReport),
     /// A task was sent SIGKILL, and has not exited yet.
     Killed(TaskKey),
+}
+
+/// The GPU memory of the tasks that share a GPU with another.
+#[derive(Debug, Default)]
+pub(crate) struct ShareSample {
+    pub(crate) used_mib: BTreeMap<TaskKey, u64>,
+    /// Why some memory counts for no task.
+    pub(crate) doubt: &'static str,
 }
 
 /// Everything that is needed to start a session in a task.

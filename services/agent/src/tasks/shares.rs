@@ -13,7 +13,7 @@ use super::usage;
 use crate::{
     core::TaskKey,
     discover::{self, Gpu, Usage},
-    events::Event,
+    events::{Event, ShareSample as Sample},
     process::tree::Tree,
     spec::Spec,
 };
@@ -43,13 +43,6 @@ struct Share {
     /// See [`Spec::share_mib`].
     mib: u64,
     samples_over: u32,
-}
-
-/// The GPU memory of the tasks that share a GPU with another.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Sample {
-    used_mib: BTreeMap<TaskKey, u64>,
-    doubt: &'static str,
 }
 
 /// The value of [`Spec::share_mib`].
