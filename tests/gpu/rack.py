@@ -102,11 +102,11 @@ def a_changed_partition_is_reported(cluster: Cluster) -> None:
 
 def a_hung_driver_cordons_its_node(cluster: Cluster, node: str) -> None:
     set_driver(node, hangs=True)
-    wait("the status names the cause", lambda: "has not answered for 90 s" in cluster.ask("status"), 95, 1)
+    testbed.wait("the status names the cause", lambda: "has not answered for 90 s" in cluster.ask("status"), 95, 1)
     job = cluster.ask(f"submit --parsable --gpus 1 --nodes {node} -- true")
     assert json.loads(cluster.ask(f"job show {job} -o json"))["state"] == "queued"
     set_driver(node)
-    wait("the job runs when the driver answers", lambda: "completed" in cluster.ask(f"job show {job}"))
+    wait("the job runs when the driver answers", lambda: json.loads(cluster.ask(f"job show {job} -o json"))["state"] == "completed")
 
 
 def main() -> None:
@@ -129,7 +129,7 @@ def main() -> None:
         a_cordon_spares_the_job_until_the_fault_is_worse(cluster, node)
         the_monitor_pauses_for_a_reset(cluster, node)
         a_changed_partition_is_reported(cluster)
-        a_hung_driver_cordons_its_node(cluster, next(other for other in RACKS if other not in (node, "n4")))
+        a_hung_driver_cordons_its_node(cluster, next(other for other in ("n1", "n2") if other != node))
     except BaseException:
         print(cluster.ask("status"), cluster.ask("job show 1"), cluster.ask("fabric health list"))
         for log in Path().glob("*.log"):

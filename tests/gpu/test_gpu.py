@@ -178,7 +178,8 @@ def agent_restart(node):
 
 
 CHECKS = [discovery, usage, no_gpus, torchrun, handover, assertion, illegal_address, out_of_memory, hang, detached]
-CHECKS = {check.__name__: check for check in [*CHECKS, stranger, share, agent_restart, idle_limit]}
+# After a fault, a GPU stays out of service for a minute, so `stranger` is last.
+CHECKS = {check.__name__: check for check in [*CHECKS, share, agent_restart, idle_limit, stranger]}
 
 
 def run_check(node, check):

@@ -348,7 +348,8 @@ fn job_number(task: &DesiredTask, owner: &Owner) -> u64 {
 fn share(env: &mut Env, milli: u32, processes: u32) {
     const THREADS: &str = "CUDA_MPS_ACTIVE_THREAD_PERCENTAGE";
     // A job that submits another exports the values for its own share and directory.
-    if env.remove("ROWEN_GPU_MILLI").is_some() {
+    let exported = env.remove("ROWEN_GPU_MILLI").and_then(|text| text.parse::<u32>().ok());
+    if exported.is_some() {
         env.retain(|name, _| name != THREADS && name != values::JAX_MEMORY);
     }
     if env.get(MPS_DIRECTORY) == env.get(DEFAULT_TMPDIR) {

@@ -164,8 +164,12 @@ fn of_nodes(view: &Cluster, expired: &BTreeSet<String>) -> Vec<Problem> {
         view.health().take(LIST_CHARS).map(|(part, _)| part.to_string()).collect();
     let faults = (!parts.is_empty()).then(|| {
         let count = words::count(view.health().len() as u64, "faulty part");
-        Kind::FaultyParts
-            .problem(format!("{count}: {}", words::shortened(&parts.join(", "), LIST_CHARS)))
+        let reasons = view.health().take(LIST_CHARS).map(|(_, health)| health.reason.as_str());
+        let reasons: BTreeSet<&str> = reasons.filter(|reason| !reason.is_empty()).collect();
+        let reasons: String = reasons.iter().map(|reason| format!(" ({reason})")).collect();
+        let [parts, reasons] =
+            [parts.join(", "), reasons].map(|text| words::shortened(&text, LIST_CHARS));
+        Kind::FaultyParts.problem(format!("{count}: {parts}{reasons}"))
     });
     let is_reported = SiteRules::in_unreachable_site(view);
     let all = [

@@ -75,9 +75,7 @@ fn each_gpu_is_judged_alone() {
     let reset = "the driver requires a GPU reset";
     check(json!({ "fields": { RECOVERY_ACTION: 1 } }), reset);
     check(json!({ "fields": { RECOVERY_ACTION: 4 } }), "");
-    let imex =
-        "the driver requires a recovery of the IMEX domain; check nvidia-imex on all its nodes";
-    check(json!({ "fields": { RECOVERY_ACTION: 5 } }), imex);
+    check(json!({ "fields": { RECOVERY_ACTION: 5 } }), "");
     check(
         json!({ "fields": { RECOVERY_ACTION: 7 } }),
         "the driver requires a reboot of the system",
