@@ -80,6 +80,20 @@ impl<'s> Holding<'s> {
         let with_room = domains(index, level).map(|domain| (domain, self.within(domain)));
         with_room.max_by_key(|(domain, room)| (*room, Reverse(*domain)))
     }
+
+    /// Like [`Holding::nearest`], but a domain that holds `workers` when it is `empty` precedes any that does not, because
+    /// only there does waiting help.
+    pub(crate) fn best_match(
+        &self,
+        empty: &Holding<'_>,
+        index: &FlatIndex,
+        level: Level,
+        workers: u32,
+    ) -> Option<(DomainId, u64)> {
+        let with_room = domains(index, level).map(|domain| (domain, self.within(domain)));
+        let is_large = |domain: DomainId| empty.within(domain) >= u64::from(workers);
+        with_room.max_by_key(|(domain, room)| (is_large(*domain), *room, Reverse(*domain)))
+    }
 }
 
 /// The most workers of an elastic gang that fit in one domain, but at least its minimum.

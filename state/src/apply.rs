@@ -79,6 +79,7 @@ impl Cluster {
         crate::scheduler::limits::budgets::follow_clock(self, outcome);
         Commerce::tend_leases(self, outcome);
         let replan = outcome.replan;
+        let changes = self.changed_settings(entry);
         let answer = moved.and_then(|()| self.dispatch(entry, outcome));
         let answer = answer.map_err(|refusal| self.stored_refusal(refusal));
         if answer.is_err() {
@@ -94,7 +95,7 @@ impl Cluster {
             self.tend_all_soon();
         }
         outcome.replan = outcome.replan.max(replan);
-        self.audit(entry, &answer, outcome);
+        self.audit(entry, &changes, &answer, outcome);
         if let Some(request) = &entry.request {
             let Meta { version, applied, now_ms, .. } = self.meta;
             self.requests.remember(version, applied, now_ms, request, &answer);
@@ -105,7 +106,7 @@ impl Cluster {
     /// Rejects an entry without examining its command. The rejection is still audited.
     fn turned_away(&mut self, entry: &Entry, why: Refusal, outcome: &mut Outcome) -> Answer {
         let answer = Err(why);
-        self.audit(entry, &answer, outcome);
+        self.audit(entry, &[], &answer, outcome);
         answer
     }
 

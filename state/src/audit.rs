@@ -4,6 +4,7 @@
 pub(crate) mod action;
 pub(crate) mod readable;
 pub(crate) mod rejection;
+mod settings;
 
 pub use self::readable::ReadableAction;
 
@@ -12,7 +13,7 @@ use rowen_planted::{Bug, planted};
 use crate::{
     Cluster,
     command::{Command, Entry, Witnessed},
-    model::{AuditHead, Earlier, Outcome, Reply, reasons::Refusal},
+    model::{AuditHead, Earlier, Feature, Outcome, Reply, reasons::Refusal},
     past::text,
 };
 
@@ -22,10 +23,20 @@ impl Cluster {
         self.meta.audit
     }
 
-    /// Audits an external entry. Only the principal of such an entry has an address.
+    /// The settings that an external entry is about to change.
+    pub(crate) fn changed_settings(&self, entry: &Entry) -> Vec<String> {
+        match entry.principal.from.is_some() && self.has(Feature::AuditDetails) {
+            true => settings::changes(self, &entry.command),
+            false => Vec::new(),
+        }
+    }
+
+    /// Audits an external entry. Only the principal of such an entry has an address. `changes` are the
+    /// [changed settings](Cluster::changed_settings).
     pub(crate) fn audit(
         &mut self,
         entry: &Entry,
+        changes: &[String],
         answer: &Result<Reply, Refusal>,
         outcome: &mut Outcome,
     ) {
@@ -51,7 +62,15 @@ impl Cluster {
             Err(refusal) if self.has(Earlier::ErrorCodes) => rejection::outcome(refusal),
             Err(refusal) => text::audit_outcome(self, refusal),
         };
-        self.audit_line((&entry.principal.name, from), entry.command.summary(), became, outcome);
+        let mut what = entry.command.summary();
+        match (&entry.command, answer) {
+            (Command::SubmitJob(_), Ok(Reply::Job(id))) if self.has(Feature::AuditDetails) => {
+                what += &format!(": ID {id}");
+            }
+            (_, Ok(_)) if !changes.is_empty() => what += &format!(": {}", changes.join(", ")),
+            _ => {}
+        }
+        self.audit_line((&entry.principal.name, from), what, became, outcome);
     }
 }
 

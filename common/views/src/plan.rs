@@ -1,10 +1,12 @@
 //! The scheduler's explanations: where a job would run, and why a job is waiting.
 
-use rowen_api::v1::{LeaseChange, LevelReason, PlanJobResponse, Victim, WhyJobResponse};
+use rowen_api::v1::{
+    LeaseChange, LevelReason, MessagePartKind, PlanJobResponse, Victim, WhyJobResponse,
+};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::{JobSpecView, OwnerView, ReasonView, TaskView, job_state, some, some_text};
+use crate::{JobSpecView, OwnerView, ReasonView, TaskView, job_state, some, some_text, words};
 
 /// The placement that a job would get if it were submitted now.
 #[derive(Debug, Serialize, JsonSchema)]
@@ -157,10 +159,15 @@ impl WhyView {
             nearest_lacks_gpus: level.nearest_lacks_gpus,
             bound_by: some_text(&level.bound_by),
         };
+        let parts = why.why.iter().flat_map(|reason| &reason.parts);
+        let durations = parts.filter(|part| part.kind() == MessagePartKind::Duration);
+        let summary = durations.fold(why.summary.clone(), |text, part| {
+            text.replacen(&part.text, &words::span(part.duration_ms), 1)
+        });
         WhyView {
             id: why.id,
             state: job_state(why.state()),
-            summary: why.summary.clone(),
+            summary,
             binding_constraint: some_text(&why.binding_constraint),
             binding_code: some_text(&why.binding_code),
             why: ReasonView::new(why.why.as_ref()),

@@ -55,7 +55,7 @@ pub struct LevelReason {
     pub considered: u32,
     /// The number of domains in which the job would fit if nothing else ran.
     pub could_if_empty: u32,
-    /// The domain with the most available capacity.
+    /// The domain with the most available capacity, among those that are large enough if there are any.
     pub nearest: String,
     /// The number of GPUs that this domain lacks, or 0 if the job fits.
     pub nearest_lacks_gpus: u64,
@@ -245,7 +245,7 @@ fn levels(draft: &mut Draft<'_>, ask: &Ask) -> Vec<LevelReason> {
     let room = Holding::of(draft, ask, draft.counted(&ask.claim, Pool::Evicted));
     let empty = Holding::of(draft, ask, draft.counted(&ask.claim, Pool::Empty));
     let of_level = |level| {
-        let (nearest, workers) = room.nearest(index, level)?;
+        let (nearest, workers) = room.best_match(&empty, index, level, ask.least)?;
         let holds = |domain: &_| empty.within(*domain) >= u64::from(ask.least);
         let lacks = u64::from(ask.least).saturating_sub(workers);
         let reason = LevelReason {
@@ -278,9 +278,11 @@ fn binding_constraint(draft: &mut Draft<'_>, ask: &Ask) -> Constraint {
     }
     let index = draft.index();
     draft.count(&ask.claim, Pool::Soon);
+    draft.count(&ask.claim, Pool::Empty);
     let room = Holding::of(draft, ask, draft.counted(&ask.claim, Pool::Soon));
-    let nearest = room.nearest(index, ask.required).map(|(nearest, _)| nearest);
-    nearest.map_or(Constraint::NoNodes, |nearest| held_back_by(draft, ask, nearest))
+    let empty = Holding::of(draft, ask, draft.counted(&ask.claim, Pool::Empty));
+    let nearest = room.best_match(&empty, index, ask.required, ask.least);
+    nearest.map_or(Constraint::NoNodes, |(nearest, _)| held_back_by(draft, ask, nearest))
 }
 
 /// What occupies most of the GPUs that a gang lacks in a domain.

@@ -1,11 +1,15 @@
 //! Tests dry runs and the explanations of `rowen why`.
 
 use expect_test::expect;
-use rowen_state::{command::Command, model::JobId};
+use rowen_state::{
+    command::Command,
+    model::JobId,
+    scheduler::{jobs::JobSpec, queues::QueueSpec},
+};
 use rowen_topology::Level;
 
 use crate::told::{dry_run, explain};
-use crate::world::{World, filler, gang};
+use crate::world::{World, array, filler, gang};
 
 fn busy() -> World {
     let mut world = World::new("pod p0\nblock b0: n[1-2] x8\nblock b1: n[3-4] x8\n");
@@ -281,4 +285,55 @@ fn a_plan_and_a_submission_reject_the_same_node_names() {
             assert_eq!(submitted.is_ok(), exists, "{name}");
         }
     }
+}
+
+#[test]
+fn the_best_match_is_a_domain_that_is_large_enough() {
+    let mut world = World::new("pod p0\nblock small: n1 x8\nblock large: n[2-3] x8\n");
+    let [_, waiting] = [(); 2].map(|()| world.submit(gang(2, 8, Some(Level::Block))));
+    world.run();
+    let summary = explain(&world.cluster, waiting).summary;
+    assert!(summary.contains("no GPUs available in block large"), "{summary}");
+}
+
+#[test]
+fn why_says_that_an_array_is_running() {
+    let mut world = World::new("block a: n[1-2] x8");
+    let id = world.submit(array("1-2"));
+    world.run();
+    expect!["job 1 is running: tasks: 2 running"].assert_eq(&explain(&world.cluster, id).summary);
+}
+
+#[test]
+fn why_says_that_a_waiting_job_was_preempted() {
+    let mut world = World::new("block a: n1 x8");
+    world.apply(Command::SetQueue(QueueSpec { preempts: true, ..QueueSpec::named("default") }));
+    let victim = world.submit(gang(1, 8, None));
+    world.run();
+    world.submit(JobSpec { priority: 900, ..gang(1, 8, None) });
+    world.run();
+    world.run();
+    let summary = explain(&world.cluster, victim).summary;
+    assert!(summary.ends_with("; it was preempted for job 2"), "{summary}");
+}
+
+#[test]
+fn a_job_above_its_users_limit_can_never_start() {
+    let mut world = World::new("block a: n1 x8");
+    let limited = QueueSpec { user_limit_gpus: Some(2), ..QueueSpec::named("default") };
+    world.apply(Command::SetQueue(limited));
+    let id = world.submit(gang(1, 4, None));
+    world.run();
+    let said = world.said(id);
+    assert!(said.starts_with("can never start: queue default is limited to 2 GPUs per"), "{said}");
+}
+
+#[test]
+fn an_unknown_queue_names_no_empty_list_of_choices() {
+    let mut world = World::new("block a: n1 x8");
+    let own = QueueSpec { tenant: Some("other".into()), ..QueueSpec::named("default") };
+    world.apply(Command::SetQueue(own));
+    let submit = Command::SubmitJob(JobSpec { queue: "lab".into(), ..gang(1, 4, None) });
+    expect!["field: queue: there is no queue lab; create it with `rowen queue set lab`"]
+        .assert_eq(&world.try_apply(submit).unwrap_err());
 }

@@ -24,7 +24,7 @@ use rowen_topology::Level;
 
 use crate::{
     roles,
-    world::{World, array, gang},
+    world::{World, array, filler, gang},
 };
 
 /// 2027-03-31 20:00 UTC, four hours before a month and a quarter end.
@@ -151,6 +151,19 @@ fn submissions_and_changes_respect_the_limits() {
             .contains("--user-max-submitted")
     );
     assert_eq!(world.cluster.verify(), []);
+}
+
+#[test]
+fn a_job_that_has_preempted_cannot_be_extended_beyond_its_budget() {
+    let mut world = limited(total(hours(10, LimitPeriod::Total)));
+    world.deploy(filler("chat", 4, 3));
+    world.run();
+    let id = world.submit(job(1, 1));
+    world.cycle();
+    let error = set_time(&mut world, id, NewLimit::More(2 * HOUR_MS)).unwrap_err();
+    assert!(error.contains("the extension needs 8 GPU-hours, and 6 GPU-hours"), "{error}");
+    assert_eq!(world.job(id).state, JobState::Holding);
+    set_time(&mut world, id, NewLimit::More(HOUR_MS)).unwrap();
 }
 
 #[test]

@@ -5,7 +5,7 @@ use crate::{
     model::reasons::{Change, Constraint, Note, Summary, Taken, Why, old_causes::cause},
     scheduler::{
         fillers::Filler,
-        goodput::RoomFor,
+        goodput::{Culprit, RoomFor},
         jobs::{Job, JobState, MAX_INTERRUPTIONS},
         limits::Allowance,
         nodes::StopReason,
@@ -46,7 +46,7 @@ impl Words<'_> {
                 .why(&Why::provisional(*other), Asks::Job(&job.spec))
                 .with(|why| format!("{name} is running {why}")),
             Summary::Waits(wait) => said(self.wait(wait, Asks::Job(&job.spec)), "waits")
-                .with(|why| format!("{why}{}", used_interruptions(job))),
+                .with(|why| format!("{why}{}{}", self.last_preemption(job), used_interruptions(job))),
         }
     }
 
@@ -72,6 +72,17 @@ impl Words<'_> {
             .and_then(|last| *last.room_for)
         {
             Some(moved @ RoomFor::Move(_)) => format!("; it was {}", self.room_for(moved)),
+            _ => String::new(),
+        }
+    }
+
+    /// Names the preemption that ended the last attempt of a queued job.
+    fn last_preemption(&self, job: &Job) -> String {
+        let last = job.goodput.as_ref().and_then(|goodput| goodput.interruptions.last());
+        let last = last.filter(|last| job.state == JobState::Queued && last.attempt == job.attempt);
+        match last.map(|last| (last.culprit, *last.room_for)) {
+            Some((_, Some(room_for))) => format!("; it was {}", self.room_for(room_for)),
+            Some((Culprit::Preemption, None)) => "; it was preempted".to_owned(),
             _ => String::new(),
         }
     }
@@ -156,7 +167,8 @@ impl Words<'_> {
     }
 
     fn as_it_is(&self, job: &Job) -> Told {
-        let state = if job.spec.roles().is_some() { self.view.shown_state(job) } else { job.state };
+        let has_parts = job.spec.roles().is_some() || job.array.is_some();
+        let state = if has_parts { self.view.shown_state(job) } else { job.state };
         let state = match state {
             JobState::Queued => "waits",
             JobState::Holding => "has a pending placement",
@@ -177,8 +189,8 @@ impl Words<'_> {
             )
         });
         let (name, more) = (self.own(job), self.next_attempt(job) + &self.spares(job) + &lease);
-        let more =
-            more + &self.lagging_replica(job) + &self.last_move(job) + &used_interruptions(job);
+        let past = self.last_move(job) + &self.last_preemption(job) + &used_interruptions(job);
+        let more = more + &self.lagging_replica(job) + &past;
         self.stopped(job).with(|why| match why {
             "" => format!("{name} {state}{more}"),
             why => format!("{name} {state}: {why}{more}"),

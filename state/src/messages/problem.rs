@@ -395,6 +395,10 @@ pub(crate) fn describe(problem: &Problem, words: Option<&Words<'_>>) -> (String,
             format!("{value} is out of range"),
             format!("use a value from 1 to a third of node_lease_ms ({node_lease_ms})"),
         ),
+        Problem::UnknownQueue { queue, choices, .. } if choices.is_empty() => pair(
+            format!("there is no queue {queue}"),
+            format!("create it with `rowen queue set {queue}`"),
+        ),
         Problem::UnknownQueue { queue, choices, has_more } => {
             let (choices, more) = (choices.join(", "), if *has_more { " …" } else { "" });
             pair(

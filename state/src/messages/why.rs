@@ -76,6 +76,7 @@ impl Words<'_> {
     fn worded(&self, why: &Why, asks: Asks<'_>) -> Told {
         let never = if matches!(asks, Asks::Filler(_)) { "" } else { "can never start: " };
         let is_leased = matches!(asks, Asks::Job(spec) if spec.is_leased());
+        let if_too_large = if why.obstacle().is_some() && !self.is_stored() { never } else { "" };
         match why {
             Why::Said(text) => Told::new("said", [], text.clone()),
 
@@ -102,7 +103,7 @@ impl Words<'_> {
             }
             // A tenant may not see the limits of other tenants' queues.
             Why::OverLimit { queue, .. } if self.queue(*queue).field.is_none() => {
-                say!("over_limit", "a parent queue is at its GPU limit")
+                say!("over_limit", "{if_too_large}a parent queue is at its GPU limit")
             }
             Why::NotLent { queue, .. } if self.queue(*queue).field.is_none() => {
                 say!("not_lent", "another queue does not lend its guaranteed GPUs")
@@ -112,7 +113,7 @@ impl Words<'_> {
                     gpu_model.as_ref().map_or_else(String::new, |model| format!("{model} "));
                 let told = say!(
                     "over_limit",
-                    "{queue} is limited to {limit_gpus} {model}GPUs; {more_gpus} more would exceed the limit",
+                    "{if_too_large}{queue} is limited to {limit_gpus} {model}GPUs; {more_gpus} more would exceed the limit",
                     queue = self.queue(*queue),
                     gpu_model = gpu_model.clone(),
                     limit_gpus = *limit_gpus,
@@ -122,7 +123,7 @@ impl Words<'_> {
             }
             Why::OverUserLimit { queue, limit_gpus, more_gpus } => self.of_holder(*queue, say!(
                 "over_user_limit",
-                "{queue} is limited to {limit_gpus} GPUs per user; {more_gpus} more would exceed the limit",
+                "{if_too_large}{queue} is limited to {limit_gpus} GPUs per user; {more_gpus} more would exceed the limit",
                 queue = self.queue(*queue),
                 limit_gpus = *limit_gpus,
                 more_gpus = *more_gpus,

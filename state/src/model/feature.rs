@@ -100,6 +100,10 @@ features! {
             JobPorts,
             /// A filler can serve teams without a price, and their members can have personal API keys.
             TeamModels,
+            /// A job that is preempting other work cannot raise its time limit beyond its budgets.
+            PendingExtensions,
+            /// The audit log has the ID of a new job, and the changed settings of a queue or a team.
+            AuditDetails,
         }
     }
 }

@@ -297,3 +297,41 @@ fn a_batch_has_the_results_and_records_of_separate_entries() {
     assert!(apply(&mut older, None, Command::SubmitJobs(jobs)).answer.unwrap().is_err());
     assert!(older.jobs().is_empty());
 }
+
+#[test]
+fn the_audit_log_names_new_jobs_and_changed_settings() {
+    use rowen_state::{
+        model::{AuditLine, codec},
+        scheduler::queues::QueueSpec,
+    };
+
+    let audited = |mut cluster: Cluster| {
+        let heavy = QueueSpec { weight: 3, ..QueueSpec::named("main") };
+        let limited = QueueSpec { user_limit_gpus: Some(8), preempts: true, ..heavy.clone() };
+        let commands = [
+            Command::SetQueue(heavy),
+            Command::SetQueue(limited),
+            Command::SubmitJob(job("train")),
+        ];
+        commands.map(|command| {
+            let principal = "operator/ann@192.0.2.7".into();
+            let entry = Entry { at_ms: 1_000, principal, request: None, command };
+            let records = cluster.apply(cluster.applied() + 1, &entry).records;
+            let record = records.iter().find(|record| record.key.starts_with(b"audit/")).unwrap();
+            let line: String = codec::decode(&record.value).unwrap();
+            serde_json::from_str::<AuditLine>(&line).unwrap().what
+        })
+    };
+    assert_eq!(
+        audited(Cluster::newest()),
+        [
+            "set queue main: weight 3",
+            "set queue main: user-limit 8, preempts true",
+            "submit job train: ID 1"
+        ]
+    );
+    assert_eq!(
+        audited(Cluster::at_version(7)),
+        ["set queue main", "set queue main", "submit job train"]
+    );
+}

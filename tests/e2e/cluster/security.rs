@@ -243,8 +243,8 @@ fn the_audit_knows_it_all(group: &Group) {
     let hash = head["hash"].as_str().unwrap();
     group.ok(&["audit", "verify", file, "--anchor", hash]);
     for said in [
-        r#""who":"operator/first","from":"127.0.0.1","what":"submit job train","outcome":"done""#,
-        r#""who":"tenant/lab","from":"127.0.0.1","what":"submit job secret-run""#,
+        r#""who":"operator/first","from":"127.0.0.1","what":"submit job train: ID "#,
+        r#""who":"tenant/lab","from":"127.0.0.1","what":"submit job secret-run: ID "#,
         r#""who":"tenant/fab","from":"127.0.0.1","what":"/rowen.v1.NodeService/ListNodes","outcome":"denied"#,
         r#""what":"add token ci for viewer"#,
         r#""what":"revoke operator/eve""#,

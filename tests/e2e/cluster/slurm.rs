@@ -215,7 +215,7 @@ fn the_id_of_a_component_never_stands_for_its_whole_job() {
         scontrol requeue $id; echo requeue $?
         scancel $id.0; echo step of another component $?
         scontrol update JobId=$job+0,$id TimeLimit=20; states
-        scancel $id; until_is '+0 RUNNING 20:00' states
+        squeue -h -w n2 -o %A | xargs scancel; until_is '+0 RUNNING 20:00' states
         scancel $job; until_is '' squeue -h -t running,completing
 
         begin

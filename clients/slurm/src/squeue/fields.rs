@@ -19,7 +19,7 @@ const fn field(letter: char, name: &'static str, title: &'static str, get: Get) 
 #[rustfmt::skip]
 pub(super) const FIELDS: &[Field<Get>] = &[
     field('a', "Account", "ACCOUNT", |job| job.account().into()),
-    field('A', "JobID", "JOBID", |job| job.job.id.to_string().into()),
+    field('A', "JobID", "JOBID", own_id),
     field('b', "tres-per-node", "TRES_PER_NODE", |job| Value::or(job.tres_per_node().as_deref(), NOT_APPLICABLE)),
     field('B', "BatchHost", "EXEC_HOST", |job| Value::or(job.workers().first().map(|task| task.node.as_str()), "n/a")),
     field('c', "MinCpus", "MIN_CPUS", |job| Value::Number(job.cpus_per_node())),
@@ -102,6 +102,14 @@ pub(super) const FIELDS: &[Field<Get>] = &[
 /// A field for which Rowen has no value.
 const fn absent(name: &'static str, title: &'static str) -> Field<Get> {
     field(' ', name, title, |_| NOT_APPLICABLE.into())
+}
+
+/// A later component has no number of its own, and the job's number would make `scancel` cancel all components.
+fn own_id(job: &Record<'_>) -> Value {
+    match job.component {
+        Some((group @ 1.., _)) => format!("{}+{group}", job.job.id).into(),
+        _ => job.job.id.to_string().into(),
+    }
 }
 
 fn pending_time(job: &Record<'_>) -> Value {

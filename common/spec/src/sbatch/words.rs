@@ -32,9 +32,11 @@ pub(super) fn unread(script: &str) -> Vec<(u64, &'static str)> {
         let begin = text.trim_start();
         let word = begin.strip_prefix('#').map(str::trim_start).unwrap_or_default();
         let word = word.split_whitespace().next().unwrap_or_default();
+        // A comment such as `# sbatch job.sh` shows how to submit the script.
+        let is_usage = word == "sbatch" && !begin.starts_with("#sbatch");
         let why = if text.starts_with("#SBATCH") && is_over {
             "ignored because it follows a command; move it above the first command"
-        } else if !text.starts_with("#SBATCH") && word.eq_ignore_ascii_case("SBATCH") {
+        } else if !text.starts_with("#SBATCH") && word.eq_ignore_ascii_case("SBATCH") && !is_usage {
             "ignored as a comment; to apply it, start the line with #SBATCH"
         } else if begin.starts_with("#PBS") || begin.starts_with("#BSUB") {
             "ignored because it is for another scheduler; use #SBATCH lines"
@@ -95,6 +97,12 @@ mod tests {
         let script = "#!/bin/bash\n##SBATCH -N 2\n# SBATCH -N 3\n #SBATCH -N 3\n#PBS -q a\nset -e\n#SBATCH -N 5\n";
         let lines: Vec<_> = unread(script).into_iter().map(|(line, _)| line).collect();
         assert_eq!(lines, [3, 5, 7]);
+    }
+
+    #[test]
+    fn a_comment_that_shows_the_sbatch_command_is_no_directive() {
+        let script = "#!/bin/bash\n#   sbatch my.sub\n# sbatch -N 2 my.sub\n#sbatch -N 2\n";
+        assert_eq!(Vec::from_iter(unread(script).into_iter().map(|(line, _)| line)), [4]);
     }
 
     #[test]

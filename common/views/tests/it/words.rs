@@ -53,3 +53,17 @@ fn dates() {
     assert_eq!(utc(1_767_225_599_000), "2025-12-31T23:59:59Z");
     assert_eq!(utc(4_107_542_400_000), "2100-03-01T00:00:00Z");
 }
+
+#[test]
+fn an_explanation_has_no_raw_milliseconds() {
+    use rowen_api::v1;
+
+    let kind = v1::MessagePartKind::Duration.into();
+    let parts = vec![v1::MessagePart { text: "120000 ms".into(), kind, duration_ms: 120_000 }];
+    let answer = v1::WhyJobResponse {
+        summary: "evicts job 2 within 120000 ms".into(),
+        why: Some(v1::Reason { parts, ..Default::default() }),
+        ..Default::default()
+    };
+    assert_eq!(rowen_views::WhyView::new(&answer).summary, "evicts job 2 within 2m00s");
+}

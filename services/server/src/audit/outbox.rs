@@ -33,6 +33,13 @@ impl AuditOutbox {
         *all.entry(deed).or_default() += 1;
     }
 
+    /// A request that a dry run can rehearse was denied. A rehearsal is not recorded, because nothing was attempted.
+    pub(crate) fn denied_change(&self, who: &Principal, what: &str) {
+        if who.rehearsal.is_none() {
+            self.denied(who.to_string(), what.to_owned());
+        }
+    }
+
     /// Something was done that has no log entry of its own.
     pub(crate) fn done(&self, who: &Principal, what: &str) {
         let mut all = lock(&self.0);

@@ -134,6 +134,14 @@ impl v1::calendar_service_server::CalendarService for CalendarApi {
             ramp_ms: request.ramp_ms,
             replaces: request.replace,
         };
+        if change.replaces
+            && let Some(end_ms) = change.end_ms
+            && end_ms <= self.0.log.clock()?.now_ms()
+        {
+            return Err(Status::invalid_argument(
+                "end: has passed, so `replace` would only remove the other periods; correct the period, or set the limit to `none` to remove them",
+            ));
+        }
         let index = self
             .0
             .log

@@ -103,3 +103,36 @@ async fn a_dry_run_has_the_effects_and_errors_of_its_requests_and_changes_nothin
     let found = dry_run(&leader, tenant("shop", requests([cancel("1")]))).await;
     assert!(found.0.len() == 2 && found.0[1].ends_with("job 2 (test, user shop)"), "{found:?}");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_dry_run_is_not_audited_as_a_denied_request() {
+    let dir = tempfile::tempdir().unwrap();
+    let leader = group(configs(dir.path()).map(patient), |_, machine| machine).await.remove(0);
+    let mut views = leader.log.feed.views.clone();
+    in_time("the first tick", views.wait_for(|view| view.now_ms() > 0)).await.unwrap();
+    let found = dry_run(&leader, tenant("shop", requests([cancel("7")]))).await;
+    assert_eq!(found.1, [Code::NotFound]);
+    assert_eq!(leader.audit.take(), []);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_power_limit_in_the_past_replaces_nothing() {
+    let dir = tempfile::tempdir().unwrap();
+    let leader = group(configs(dir.path()).map(patient), |_, machine| machine).await.remove(0);
+    let mut views = leader.log.feed.views.clone();
+    in_time("the first tick", views.wait_for(|view| view.now_ms() > 0)).await.unwrap();
+    let fabric = rowen_topology::drawing::parse("block a: n[1-2] x2").unwrap();
+    let domain = format!("site={}", fabric.nodes[0].site);
+    leader.log.propose(&Principal::own("test"), None, Command::SetFabric(fabric)).await.unwrap();
+    let past = |replace| {
+        Kind::SetPowerLimit(v1::SetPowerLimitRequest {
+            domain: domain.clone(),
+            start_unix_ms: 1,
+            end_unix_ms: Some(2),
+            replace,
+            ..Default::default()
+        })
+    };
+    let found = dry_run(&leader, operator(requests([past(false), past(true)]))).await;
+    assert_eq!(found.1, [Code::InvalidArgument]);
+}

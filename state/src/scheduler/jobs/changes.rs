@@ -60,10 +60,9 @@ impl Cluster {
         }
         if let JobChange::Set(settings @ Settings { time_limit: Some(_), .. }) = change {
             let rows = changes.iter().filter_map(|(id, _)| self.jobs.get(*id)).chain([&job]);
-            let running = rows.filter(|row| row.allocation.is_some());
             checks::check_extension(
                 self,
-                running.map(|row| (row, new_limit_ms(&row.spec, settings))),
+                rows.map(|row| (row, new_limit_ms(&row.spec, settings))),
             )?;
         }
         let cancels_component =

@@ -3,7 +3,7 @@
 use crate::{
     Cluster,
     model::{
-        Excess, FieldError, JobId, Place,
+        Excess, Feature, FieldError, JobId, Place,
         reasons::{Misfit, Problem, TeamProblem},
     },
     scheduler::{
@@ -77,18 +77,16 @@ pub(crate) fn check_change(cluster: &Cluster, job: &Job, new: &JobSpec) -> Resul
     Ok(())
 }
 
-/// Checks that the budgets allow the running attempts of these rows to have their new time limits.
+/// Checks that the budgets allow the running and the preempting attempts of these rows to have their new time limits.
 pub(crate) fn check_extension<'j>(
     cluster: &Cluster,
     rows: impl Iterator<Item = (&'j Job, Option<u64>)>,
 ) -> Result<(), FieldError> {
     let mut added: Vec<(Allowance, u128)> = Vec::new();
     for (row, new_ms) in rows.filter(|(row, _)| row.stopping.is_none()) {
-        let own = row.allocation.and_then(|id| cluster.allocations.get(id));
-        let Some(own) = own.filter(|own| !own.is_over_budget()) else { continue };
+        let Some(milli) = committed_milli(cluster, row) else { continue };
         let more_ms =
             new_ms.zip(row.spec.time_limit_ms).map_or(0, |(new, old)| new.saturating_sub(old));
-        let milli = own.budgeted_milli();
         for one in Allowance::all_for(cluster, &row.spec) {
             let more_us = u128::from(milli) * u128::from(more_ms);
             match added.iter_mut().find(|(other, _)| other.scope == one.scope) {
@@ -105,6 +103,18 @@ pub(crate) fn check_extension<'j>(
         }
         None => Ok(()),
     })
+}
+
+/// The size of the attempt that a row's budgets already cover. A pending placement counts if it has victims, which would
+/// otherwise have stopped for a job that cannot start.
+fn committed_milli(cluster: &Cluster, row: &Job) -> Option<u64> {
+    if let Some(id) = row.allocation {
+        let own = cluster.allocations.get(id).filter(|own| !own.is_over_budget())?;
+        return Some(own.budgeted_milli());
+    }
+    let hold = row.hold.as_ref().filter(|_| cluster.has(Feature::PendingExtensions))?;
+    let is_preempting = !hold.victims.is_empty() && !hold.is_over_budget();
+    is_preempting.then(|| hold.budgeted_milli(cluster, &row.spec))
 }
 
 /// Checks that a job's next attempt may have `places`. `borrows` is whether it is to run over budget.

@@ -10,7 +10,7 @@ use crate::{
     Cluster,
     model::{JobId, QueueId},
     scheduler::{
-        jobs::{Job, JobSpec},
+        jobs::{Hold, Job, JobSpec},
         limits::{allowance::UNRESERVED_GRACE_MS, holders, restarts},
         nodes::{Allocation, WHOLE_MILLI},
         queues::{KeptGpus, Queue},
@@ -106,8 +106,6 @@ impl Share {
         };
         let (is_running, owed_us) = (job.counts_as_running(), restarts::owed_us(cluster, job));
         let mut share = Share { is_running, submitted, owed_us, ..Share::default() };
-        let resources = &job.spec.resources;
-        let worker_milli = u64::from(resources.place_gpus() * resources.taken_milli());
         if let Some(own) = job.allocation.and_then(|id| cluster.allocations.get(id)) {
             share.milli = own.budgeted_milli();
             (share.from_ms, share.is_over_budget) = (own.bound_ms, own.is_over_budget());
@@ -120,8 +118,7 @@ impl Share {
             share.until_ms = until_ms.filter(|_| !share.is_over_budget);
         }
         if let Some(hold) = job.hold.as_ref().filter(|hold| !hold.is_over_budget()) {
-            let milli = (hold.places.len() as u64 + u64::from(hold.lacks)) * worker_milli
-                + KeptGpus::idle_on(cluster, &job.spec, &hold.places) * u64::from(WHOLE_MILLI);
+            let milli = hold.budgeted_milli(cluster, &job.spec);
             let cut_ms = match cluster.role_of(job) {
                 Some((whole, _)) => (*job.spent_ms).max(*whole.next_cut_ms),
                 None => *job.next_cut_ms,
@@ -139,6 +136,15 @@ impl Allocation {
         let each = self.resources.place_gpus() * self.resources.taken_milli();
         self.tasks.len() as u64 * u64::from(each)
             + u64::from(*self.service.idle_gpus) * u64::from(WHOLE_MILLI)
+    }
+}
+
+impl Hold {
+    /// The thousandths of a GPU that a pending placement reserves in its budgets.
+    pub(crate) fn budgeted_milli(&self, cluster: &Cluster, spec: &JobSpec) -> u64 {
+        let each = spec.resources.place_gpus() * spec.resources.taken_milli();
+        (self.places.len() as u64 + u64::from(self.lacks)) * u64::from(each)
+            + KeptGpus::idle_on(cluster, spec, &self.places) * u64::from(WHOLE_MILLI)
     }
 }
 

@@ -71,7 +71,7 @@ pub(super) fn find(server: &Server, seen: &Seen<'_>, text: &str) -> Result<Job, 
     lookup::find(server.log.replica.archive(), seen, text).inspect_err(|status| {
         if status.code() == Code::NotFound {
             let what = "change a job that does not exist or is hidden from the caller";
-            server.audit.denied(seen.principal.to_string(), what.into());
+            server.audit.denied_change(seen.principal, what);
         }
     })
 }
@@ -85,7 +85,7 @@ pub(super) fn command(
     change: JobChange,
 ) -> Result<Command, Status> {
     let Seen { view, principal } = *seen;
-    let denied = |what: &str| server.audit.denied(principal.to_string(), what.into());
+    let denied = |what: &str| server.audit.denied_change(principal, what);
     if !(principal.may(view, Deed::End, job) || is_for_leads(&change) && principal.leads(view, job))
     {
         let ends = matches!(change, JobChange::Cancel | JobChange::Requeue);

@@ -54,15 +54,13 @@ pub(super) async fn if_finished(
     };
     // The new job runs with the owner's Unix user, variables and secrets.
     if principal.kind() != Kind::Operator && view.user_of_job(&job) != principal.user {
-        server.audit.denied(principal.to_string(), "requeue another user's finished job".into());
+        server.audit.denied_change(principal, "requeue another user's finished job");
         return Err(Status::permission_denied(
             "only the job's user or an operator can requeue a finished job",
         ));
     }
     if !may_submit(&view, principal, &job) {
-        server
-            .audit
-            .denied(principal.to_string(), "requeue a job that the caller could not submit".into());
+        server.audit.denied_change(principal, "requeue a job that the caller could not submit");
         return Err(Status::permission_denied(
             "you can no longer use the job's queue or tenant; submit it again",
         ));

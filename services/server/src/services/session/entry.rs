@@ -38,7 +38,7 @@ pub(super) struct Entry {
     pub(super) opened: v1::SessionOpened,
 }
 
-/// Finds a job on which the caller may act. Every denial is audited.
+/// Finds a job on which the caller may act. Every denial outside a dry run is audited.
 pub(super) fn find(
     server: &Server,
     seen: &Seen<'_>,
@@ -46,9 +46,8 @@ pub(super) fn find(
     deed: Deed,
 ) -> Result<Job, Status> {
     let verb = if deed == Deed::Enter { "enter" } else { "signal a step of" };
-    let denied = |job: &str| {
-        server.audit.denied(seen.principal.to_string(), format!("{verb} job {job:.64}"))
-    };
+    let denied =
+        |job: &str| server.audit.denied_change(seen.principal, &format!("{verb} job {job:.64}"));
     let job =
         lookup::find(server.log.replica.archive(), seen, text).inspect_err(|_| denied(text))?;
     if !seen.principal.may(seen.view, deed, &job) {
