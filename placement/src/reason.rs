@@ -6,12 +6,13 @@
 use rowen_planted::{Bug, planted};
 use rowen_state::{
     Cluster,
+    commerce::Commerce,
     messages::level_word,
     model::{
         AllocationId, JobId,
         reasons::{DomainOf, Obstacle, Why},
     },
-    scheduler::{limits::Allowance, nodes::Owner},
+    scheduler::{jobs::Job, limits::Allowance, nodes::Owner},
 };
 use rowen_topology::{DomainId, FlatIndex, Level, NodePos};
 
@@ -32,7 +33,17 @@ pub(crate) fn obstacle(book: &Book<'_>, candidate: &Candidate<'_>) -> Option<Why
     let has_allowances = Allowance::apply_in(book.view);
     let ineligible =
         || has_allowances.then(|| book.admit(&book.least(candidate), Right::Eligible).err())?;
-    delay(book.view, candidate).or_else(ineligible)
+    delay(book.view, candidate).or_else(ineligible).or_else(|| unpaid(book.view, candidate))
+}
+
+/// A job that its buyer's credit would stop at once must not preempt anything. A restart is exempt, because it would
+/// keep its GPUs idle and unbilled while it waited.
+fn unpaid(view: &Cluster, candidate: &Candidate<'_>) -> Option<Why> {
+    let is_restart = || {
+        candidate.spec.is_replica() || view.jobs().get(candidate.id).is_some_and(Job::keeps_gpus)
+    };
+    (Commerce::lacks_credit_to_start(view, candidate.spec) && !is_restart())
+        .then_some(Why::NoCredit)
 }
 
 /// Why a job may not start yet, regardless of resources and limits.
@@ -55,9 +66,11 @@ pub(crate) fn why_not(draft: &mut Draft<'_>, ask: &Ask) -> Why {
     }
     let index = draft.index();
     draft.count(&ask.claim, Pool::Soon);
+    draft.count(&ask.claim, Pool::Empty);
     let counts = draft.counted(&ask.claim, Pool::Soon);
-    let Some((nearest, workers)) = Holding::of(draft, ask, counts).nearest(index, ask.required)
-    else {
+    let empty = Holding::of(draft, ask, draft.counted(&ask.claim, Pool::Empty));
+    let room = Holding::of(draft, ask, counts);
+    let Some((nearest, workers)) = room.best_match(&empty, index, ask.required, ask.least) else {
         return Why::NoNodes;
     };
     if ask.claim.is_share() {

@@ -187,7 +187,8 @@ impl<'a> Stock<'a> {
         })
     }
 
-    /// Nodes for a shape, from the domains with the fewest candidates. `None` if there are too few nodes.
+    /// Nodes for a shape, from the domains where it preempts the fewest filler GPUs, and then from those with the fewest
+    /// candidates. `None` if there are too few nodes.
     pub(super) fn pick(
         &self,
         shape: GuaranteedShape,
@@ -243,12 +244,22 @@ impl<'a> Stock<'a> {
         if domains.len() < shape.count as usize {
             return None;
         }
-        domains.sort_unstable();
+        let evictable = |pos: &u32| self.view.rooms().count(NodePos(*pos)).evictable;
+        let candidates = |first: u32, end: u32| {
+            let mut all: Vec<u32> = (first..end)
+                .filter(|pos| before[*pos as usize + 1] > before[*pos as usize])
+                .collect();
+            all.sort_by_key(evictable);
+            all
+        };
+        domains.sort_by_cached_key(|&(has, first, end, needs)| {
+            let taken = candidates(first, end).into_iter().take(needs as usize);
+            (taken.map(|pos| u32::from(evictable(&pos))).sum::<u32>(), has, first)
+        });
         let mut spent = PowerCost::new();
         let cells = domains.into_iter().filter_map(|(_, first, end, needs)| {
-            let nodes =
-                (first..end).filter(|pos| before[*pos as usize + 1] > before[*pos as usize]);
-            let nodes = nodes
+            let nodes = candidates(first, end)
+                .into_iter()
                 .map(|pos| self.view.node_at(NodePos(pos)))
                 .filter(|node| Commerce::is_for_sale(self.view, node, wish));
             let mut cost = spent.clone();

@@ -6,7 +6,7 @@ use rowen_state::{
     command::{Command, Entry},
     commerce::{
         Commerce,
-        market::{Billed, Fact, MarketRules, Order, SaleRules, Trade},
+        market::{Adjustment, Billed, Fact, MarketRules, Order, SaleRules, Trade},
     },
     model::{Feature, JobId, LeaseId, LeaseKind, ReplicaId, Step, reasons::NoSale},
     scheduler::{
@@ -20,7 +20,7 @@ use rowen_state::{
 
 use crate::{
     leases::{DECEMBER_MS, MINUTE_MS, ask, own_job},
-    world::{World, gang},
+    world::{World, filler, gang},
 };
 
 pub(crate) const KEY: &str =
@@ -412,6 +412,47 @@ fn a_job_that_is_billed_by_the_hour_is_not_billed_during_an_outage() {
         world.cluster.commerce().buyer_named("acme").unwrap().owes_micros(),
         8 * 18 * 3_670_000 / 3_600
     );
+}
+
+#[test]
+fn a_job_without_five_seconds_of_credit_preempts_nothing_until_a_payment() {
+    let mut world = World::selling("block a: n1 x8");
+    let rules = MarketRules { queue: Some("default".into()), ..MarketRules::default() };
+    world.trade(Trade::SetRules(rules)).unwrap();
+    world.buyer("acme", 0);
+    world.deploy(filler("chat", 8, 1));
+    world.run();
+    let pay = |world: &mut World, micros| {
+        let (tenant, reason) = ("acme".into(), String::new());
+        world
+            .trade(Trade::Adjust(Adjustment { tenant, micros, is_payment: true, reason }))
+            .unwrap();
+    };
+    let is_preempted =
+        |world: &World| world.cluster.allocations().values().any(|one| one.stop.is_some());
+    // Five seconds of eight GPUs cost $0.0408.
+    pay(&mut world, 40_000);
+    let job = world.submit(JobSpec { tenant: "acme".into(), ..gang(1, 8, None) });
+    world.pass(0);
+    assert_eq!((world.code(job), is_preempted(&world)), ("no_credit", false));
+    pay(&mut world, 1_000);
+    world.pass(0);
+    assert!(is_preempted(&world));
+}
+
+#[test]
+fn a_lease_takes_idle_nodes_before_those_of_fillers() {
+    for (fabric, idle) in [("block a: a[1-4] x8", 3), ("pod p\nblock a: a1 x8\nblock b: b1 x8", 1)]
+    {
+        let mut world = World::selling(fabric);
+        world.deploy(filler("chat", 8, 1));
+        world.run();
+        let busy = world.cluster.allocations().values().next().unwrap().tasks[0].node;
+        let nodes =
+            |count| world.order("acme", &ask(LeaseKind::OnDemand, count, 60)).unwrap().nodes;
+        assert!(!nodes(idle).contains(&busy), "{fabric}");
+        assert!(nodes(idle + 1).contains(&busy), "{fabric}");
+    }
 }
 
 /// A buyer's job that has just got 8 GPUs by the hour.

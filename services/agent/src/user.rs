@@ -194,6 +194,27 @@ impl Account {
     }
 }
 
+/// Checks that sshd would not treat this account as locked. `None` means the agent's own user. sshd runs as that
+/// account, so it can read `/etc/shadow` only if the account is root. This can block.
+pub(crate) fn check_unlocked(account: Option<&Account>) -> anyhow::Result<()> {
+    let own = || User::from_uid(Uid::effective()).ok().flatten();
+    let Some(user) = account.map(|account| account.user.clone()).or_else(own) else {
+        return Ok(());
+    };
+    let shadow = user.uid.is_root().then(|| fs::read_to_string("/etc/shadow").ok()).flatten();
+    check_password(&user.name, &user.passwd.to_string_lossy(), &shadow.unwrap_or_default())
+}
+
+/// Without PAM, sshd rejects even the keys of an account whose password starts with `!`.
+fn check_password(name: &str, in_passwd: &str, shadow: &str) -> anyhow::Result<()> {
+    let in_shadow = shadow.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
+    ensure!(
+        !in_shadow.unwrap_or(in_passwd).starts_with('!'),
+        "user {name} cannot log in, because the account is locked; an operator must run `usermod --password '*' {name}`"
+    );
+    Ok(())
+}
+
 /// Looks up the account with this name. This can block for a long time, because the name service may be remote.
 pub fn find(
     Name { name, is_person, first_uid, assigned, refusal }: &Name,
@@ -331,6 +352,20 @@ mod tests {
             with_account(env(&[]), Uid::from_raw(987_654)),
             env(&[("LOGNAME", "987654"), ("USER", "987654")])
         );
+    }
+
+    #[test]
+    fn a_locked_account_cannot_log_in() {
+        let is_open = |in_passwd, shadow| check_password("root", in_passwd, shadow).is_ok();
+        assert!(is_open("x", "rooted:!:1::::::\nroot:*:1::::::\n"));
+        assert!(is_open("x", ""));
+        assert!(!is_open("x", "bin:*:1::::::\nroot:!$6$hash:1::::::\n"));
+        assert!(!is_open("!", ""));
+
+        let mut account = Account::assigned(987_654, "rowen-acme").unwrap();
+        assert!(check_unlocked(Some(&account)).is_ok());
+        account.user.passwd = c"!".into();
+        assert!(check_unlocked(Some(&account)).is_err());
     }
 
     #[test]

@@ -70,6 +70,26 @@ fn a_large_purchase_needs_an_unedited_quote_approval_and_confirmation() {
 }
 
 #[test]
+fn a_job_without_a_queue_uses_its_buyers_lease_instead_of_paying_by_the_hour() {
+    let _slot = shared();
+    let folder = tempfile::tempdir().unwrap();
+    let mut group = Group::start(folder.path(), 1);
+    let buyer = open_market(&mut group, 2);
+    group.ok(&["market", "set", "--queue", "default"]);
+    let script = group.folder.join("job.sh");
+    fs::write(&script, "#!/bin/sh\n#SBATCH --gpus=1\ntrue\n").unwrap();
+    let queue = |id: &str, args: &[&str]| {
+        buyer.json(&[&["submit", "--hold"], args].concat());
+        buyer.json(&["job", "show", id])["spec"]["queue"].clone()
+    };
+    assert_eq!(queue("1", &["--", "true"]), "default");
+    buyer.buy(&["--gpus", "8", "--for", "1h"], &[]);
+    assert_eq!(queue("2", &["--", "true"]), "@leased");
+    assert_eq!(queue("3", &[script.to_str().unwrap()]), "@leased");
+    assert_eq!(queue("4", &["--queue", "default", "--", "true"]), "default");
+}
+
+#[test]
 fn a_buyer_changes_keys_reaches_its_other_nodes_and_keeps_them_when_the_lease_shrinks() {
     let _slot = shared();
     let (folder, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());

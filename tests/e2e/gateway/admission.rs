@@ -1,9 +1,14 @@
 //! Keys, rate limits, rations, budgets and credit.
 
+use std::time::Duration;
+
 use rowen_api::v1::*;
 use serde_json::json;
 
-use super::rig::{CHAT, KEY, Rig, chat, collect, filler, until};
+use super::{
+    engine::Act,
+    rig::{CHAT, KEY, Rig, chat, collect, filler, until},
+};
 
 #[tokio::test]
 async fn changes_to_a_key_take_effect() {
@@ -31,6 +36,36 @@ async fn changes_to_a_key_take_effect() {
     };
     check(in_site, 200, "").await;
     assert_eq!(rig.engines[1].state().seen.len(), 1);
+}
+
+#[tokio::test]
+async fn a_suspension_or_a_revocation_ends_a_request_that_is_not_streamed() {
+    let check = async |change: fn(&mut CatalogUpdate), status: u16, code: &str| {
+        let rig = Rig::start().await;
+        rig.engines[0].then([Act::Hang]);
+        let request =
+            tokio::time::timeout(Duration::from_secs(30), rig.post(CHAT, chat(json!({}))));
+        let (reply, ()) = tokio::join!(request, async {
+            until(async || rig.engines[0].state().hanging == 1).await;
+            rig.change(change).await;
+        });
+        assert_eq!(reply.unwrap().error(), (status, code.into()));
+        until(async || rig.engines[0].state().cancelled == 1).await;
+        until(async || rig.reported() == [1, 3, 0, 0]).await;
+    };
+    check(|it| it.tenants[0].is_suspended = true, 403, "account_suspended").await;
+    check(|it| drop(it.keys.remove(0)), 401, "invalid_api_key").await;
+}
+
+#[tokio::test]
+async fn the_balance_shows_the_credit_that_jobs_leave_for_requests() {
+    let rig = Rig::start().await;
+    for (committed_micros, available, status) in [(250_000, "0.75", 200), (2_000_000, "0", 429)] {
+        rig.change(|it| it.tenants[0].committed_micros = committed_micros).await;
+        let balance = rig.call("a", "GET /v1/balance", "").await.json();
+        assert_eq!([&balance["remaining"], &balance["available"]], ["1", available]);
+        assert_eq!(rig.post(CHAT, chat(json!({}))).await.status, status);
+    }
 }
 
 #[tokio::test]

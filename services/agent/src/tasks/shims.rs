@@ -328,6 +328,9 @@ async fn start(
     kernels.restore(wire::key_of(&spec), ids).await.context("cannot create the kernel cache")?;
     anyhow::ensure!(!events.is_closed(), "the agent has shut down");
     let start = move || {
+        if spec.owner.kind == crate::spec::OwnerKind::Lease {
+            user::check_unlocked(found.as_ref())?;
+        }
         if working_dir_is_default && is_missing(&spec, found.as_ref()) {
             spec.working_dir.clear();
         }

@@ -6,7 +6,7 @@ use rowen_api::v1::CatalogKey;
 use serde_json::{Value, json};
 
 use crate::{
-    billing::admission::budget_left_micros,
+    billing::admission::{available_micros, budget_left_micros},
     buffers::Buffers,
     catalog::{Caller, Catalog, Model, is_confined},
     contact::Contact,
@@ -41,9 +41,12 @@ pub(crate) fn balance(Caller { key, tenant }: &Caller, now_ms: u64) -> String {
         let remaining = budget_left_micros(key, now_ms).map(amount);
         json!({"limit": amount(budget.amount_micros), "remaining": remaining, "period": budget.period})
     });
-    let remaining = (!is_confined(key) && key.teams.is_empty()).then_some(credit);
-    json!({"object": "balance", "currency": "USD", "remaining": remaining, "budget": budget})
-        .to_string()
+    let sees_credit = !is_confined(key) && key.teams.is_empty();
+    json!({
+        "object": "balance", "currency": "USD", "remaining": sees_credit.then_some(credit),
+        "available": sees_credit.then(|| amount(available_micros(tenant))), "budget": budget,
+    })
+    .to_string()
 }
 
 fn describe(catalog: &Catalog, name: &str, model: &Model) -> Value {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use http::{HeaderMap, HeaderName, HeaderValue};
-use rowen_api::v1::{BucketId, CatalogKey, RateLimits, TokenLimits};
+use rowen_api::v1::{BucketId, CatalogKey, CatalogTenant, RateLimits, TokenLimits};
 
 use crate::{
     accounts::{
@@ -42,11 +42,15 @@ pub(crate) fn balances<'a>(
     // The amounts and the ledger change together, and the caller's copy is as old as the start of its upload.
     let key = catalog.keys.get(&caller.key.sha256).unwrap_or(&caller.key);
     let tenant = catalog.tenants.get(&key.tenant).unwrap_or(&caller.tenant);
-    let credit = u64::try_from(tenant.credit_left_micros).unwrap_or(0);
     [
         (by_key, budget_left_micros(key, billing.clock.unix_ms())),
-        (by_tenant, Some(credit.saturating_sub(tenant.committed_micros))),
+        (by_tenant, Some(available_micros(tenant))),
     ]
+}
+
+/// The credit that requests can spend. The rest is kept for the tenant's running jobs and fees.
+pub(crate) fn available_micros(tenant: &CatalogTenant) -> u64 {
+    u64::try_from(tenant.credit_left_micros).unwrap_or(0).saturating_sub(tenant.committed_micros)
 }
 
 /// `None` if the key has no budget.
@@ -65,7 +69,7 @@ pub(crate) fn unaffordable(is_budget: bool) -> Failure {
         ),
         false => (
             "insufficient_quota",
-            "the account's remaining credit does not cover the request; pay the balance or ask the operator to raise the limit",
+            "the account's remaining credit does not cover the request; make a payment, or ask the operator to raise the limit",
         ),
     };
     Failure::new(429, code, message)

@@ -12,12 +12,13 @@ use std::{
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
     accounts::receipt::Ending,
     buffers::process,
     dispatch::{
+        KEY_CHECK,
         attempts::status_error,
         call::{ANSWER_TIMEOUT, Call},
         recount::{self, Missing},
@@ -77,7 +78,7 @@ struct Counts {
     cost: Option<String>,
 }
 
-/// Bills the prompt of a request whose client leaves before the answer begins.
+/// Bills the prompt of a request whose client leaves, or loses its access, before the answer begins.
 struct Unanswered {
     call: Option<Call>,
     /// When the latest attempt started.
@@ -125,7 +126,28 @@ async fn fund(
 
 /// `headers` are those of the client's response.
 pub(crate) async fn forward(call: Call, headers: &mut HeaderMap) -> Result<Answer, Failure> {
+    let (dispatcher, key) = (call.dispatcher.clone(), call.bill.caller.key.clone());
     let mut guard = Unanswered { call: Some(call), started: Instant::now() };
+    let revocation = async {
+        loop {
+            sleep(KEY_CHECK).await;
+            if let Some(failure) = dispatcher.revocation(&key) {
+                break failure;
+            }
+        }
+    };
+    let failure = tokio::select! {
+        biased;
+        result = try_instances(&mut guard, headers) => return result,
+        failure = revocation => failure,
+    };
+    if let Some(call) = &mut guard.call {
+        call.bill.receipt.ending = Ending::Interrupted;
+    }
+    Err(failure)
+}
+
+async fn try_instances(guard: &mut Unanswered, headers: &mut HeaderMap) -> Result<Answer, Failure> {
     let call = guard.call.as_mut().expect("it was just set");
     let failure = loop {
         if call.is_quarantined() {

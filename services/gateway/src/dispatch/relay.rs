@@ -11,6 +11,7 @@ use tokio::time::{Instant, timeout};
 use crate::{
     accounts::receipt::Ending,
     dispatch::{
+        KEY_CHECK,
         attempts::status_error,
         call::Call,
         recount::{self, Missing},
@@ -25,9 +26,6 @@ use crate::{
 
 /// How long to wait for the end of a body after its last event, so that the connection can be used again.
 const END_OF_BODY: Duration = Duration::from_millis(100);
-
-/// How often a stream checks that its key has not been revoked.
-const KEY_CHECK: Duration = Duration::from_secs(1);
 
 /// A streamed answer that has begun.
 pub(crate) struct Relay {
@@ -152,11 +150,7 @@ impl Relay {
             return None;
         }
         self.key_checked = Instant::now();
-        let (catalog, key) = (self.call.dispatcher.catalog.read(), &self.call.bill.caller.key);
-        if !catalog.keys.contains_key(&key.sha256) {
-            return Some(Failure::new(401, "invalid_api_key", "the API key was revoked"));
-        }
-        catalog.tenants.get(&key.tenant)?.is_suspended.then(Failure::suspended)
+        self.call.dispatcher.revocation(&self.call.bill.caller.key)
     }
 
     /// Reserves the cost of the latest events.

@@ -616,6 +616,9 @@ pub(super) fn checked(
     if !names_queue && !tenant::is_buyer(&view, principal) {
         spec.queue = account::default_queue(&view, principal, &spec);
     }
+    if !names_queue && tenant::prefers_lease(&view, principal, &spec.queue) {
+        spec.queue = LEASED_QUEUE.into();
+    }
     if let Some(label) = spec.account.as_deref() {
         account::check_queue(&view, principal, &spec.queue, label).inspect_err(|_| {
             server.audit.denied(principal.to_string(), "submit for another tenant".into());

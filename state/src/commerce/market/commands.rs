@@ -410,7 +410,7 @@ impl Commerce {
     }
 
     /// The leases of a buyer that still promise nodes.
-    pub(crate) fn promising_leases(&self, buyer: BuyerId) -> Vec<LeaseId> {
+    pub fn promising_leases(&self, buyer: BuyerId) -> Vec<LeaseId> {
         let own = (buyer, LeaseId(0))..=(buyer, LeaseId(u64::MAX));
         self.listed.promising.range(own).map(|(_, id)| *id).collect()
     }

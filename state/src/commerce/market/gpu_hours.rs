@@ -19,6 +19,7 @@ use crate::{
         reasons::{NoSale, Problem, Refusal},
     },
     scheduler::{
+        accounting::HOUR_MS,
         jobs::{JobSpec, spec::DAY_MS},
         nodes::{Allocation, WHOLE_MILLI},
         queues::Windows,
@@ -115,16 +116,27 @@ impl Commerce {
         if buyer.free_micros() > 0 { Ok(()) } else { Err(NoSale::CreditUsed) }
     }
 
+    /// Whether a job would be stopped for lack of credit as soon as it started, on the most expensive GPUs that it accepts.
+    pub fn lacks_credit_to_start(view: &Cluster, spec: &JobSpec) -> bool {
+        let Some(buyer) = view.commerce.pays_by_the_hour(spec) else { return false };
+        let now_ms = view.meta.now_ms;
+        let prices = view.commerce.market.prices_at(now_ms);
+        let hour_micros = |gang: &JobSpec| {
+            let all = accepted_models(view, gang).map(|model| {
+                let tariff = Tariff::of(&prices, (model, LeaseKind::OnDemand, 0), "", 0);
+                tariff.by_hour[(now_ms % DAY_MS / HOUR_MS) as usize].1
+            });
+            gang.resources.earned_micros(all.max().unwrap_or(0))
+        };
+        let gpu_hour_micros = spec.gangs().map(|gang| hour_micros(&gang)).max().unwrap_or(0);
+        !buyer.can_start(gpu_hour_micros.saturating_mul(spec.gpus()))
+    }
+
     /// Checks a job that is submitted, if it is billed by the GPU-hour.
     pub(crate) fn check_hours(view: &Cluster, spec: &JobSpec) -> Result<(), Refusal> {
         let Some(buyer) = view.commerce.pays_by_the_hour(spec) else { return Ok(()) };
         view.commerce.sale_rules().check_open()?;
-        let index = view.index();
-        let all = (0..index.model_count()).map(|id| index.model_name(rowen_topology::ModelId(id)));
-        let may_get = |model: &&str| {
-            !model.is_empty() && spec.resources.gpu_model.as_ref().is_none_or(|own| own == model)
-        };
-        Self::may_use_hours(view, buyer, all.filter(may_get))?;
+        Self::may_use_hours(view, buyer, accepted_models(view, spec))?;
         if view.has(Earlier::PaidResources) {
             Self::check_paid_resources(view, spec)?;
         }
@@ -291,4 +303,13 @@ impl Commerce {
             false => self.listed.metered.insert(id),
         };
     }
+}
+
+/// The GPU models of the fabric on which a gang can run.
+fn accepted_models<'a>(view: &'a Cluster, spec: &'a JobSpec) -> impl Iterator<Item = &'a str> {
+    let index = view.index();
+    let all = (0..index.model_count()).map(|id| index.model_name(rowen_topology::ModelId(id)));
+    all.filter(|model| {
+        !model.is_empty() && spec.resources.gpu_model.as_ref().is_none_or(|own| own == model)
+    })
 }

@@ -32,6 +32,11 @@ impl Buyer {
         self.left_micros() - cost_micros(self.spending.job_hour_micros, REACTION_MS)
     }
 
+    /// Whether any credit would be free after the start of a job that costs this much per hour.
+    pub(super) fn can_start(&self, hour_micros: u64) -> bool {
+        self.free_micros() > cost_micros(hour_micros, REACTION_MS)
+    }
+
     /// The credit that inference requests must leave for the next minute of running charges.
     pub fn committed_micros(&self) -> i128 {
         let Spending { job_hour_micros, fee_hour_micros, .. } = *self.spending;

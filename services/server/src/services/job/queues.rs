@@ -16,7 +16,7 @@ use rowen_state::{
 use rowen_topology::Level;
 use tonic::Status;
 
-use super::tenant::{is_buyer, is_closed_to_buyer};
+use super::tenant::{is_buyer, is_closed_to_buyer, prefers_lease};
 use crate::{
     convert,
     identity::{account, principal::Principal},
@@ -75,7 +75,12 @@ fn describe_part(
         found => Vec::from_iter(found.and_then(|one| one.spec.queue.clone())),
     };
     let is_closed = |name: &str| is_closed_to_buyer(view, principal, tenant, name);
-    if let Some(name) = names.iter_mut().find(|name| *name == "default" && is_closed(name)) {
+    let is_unnamed = request.uses_default_queue && request.reservation.is_empty();
+    let means_lease = |name: &str| {
+        (name == "default" && is_closed(name))
+            || (is_unnamed && prefers_lease(view, principal, name))
+    };
+    if let Some(name) = names.iter_mut().find(|name| means_lease(name)) {
         LEASED_QUEUE.clone_into(name);
     }
     // If the caller has named such a queue, the submission explains which queues a buyer can use.

@@ -154,6 +154,15 @@ pub(super) fn is_closed_to_buyer(
     is_buyer(view, principal) && !is_open_to_buyer(view, tenant, queue)
 }
 
+/// Whether the caller has a lease, and would pay by the GPU-hour for a job in its default queue. Jobs that name no queue
+/// then run on the leased nodes, which are already paid for.
+pub(super) fn prefers_lease(view: &Cluster, principal: &Principal, default_queue: &str) -> bool {
+    let commerce = view.commerce();
+    let buyer = principal.tenant().and_then(|tenant| commerce.buyer_named(tenant));
+    commerce.market().rules.queue.as_deref() == Some(default_queue)
+        && buyer.is_some_and(|buyer| !commerce.promising_leases(buyer.id).is_empty())
+}
+
 /// Whether a buyer pays for the jobs in a queue, or owns the queue.
 pub(crate) fn is_open_to_buyer(view: &Cluster, tenant: &str, queue: &str) -> bool {
     let is_hourly = view.commerce().market().rules.queue.as_deref() == Some(queue)
