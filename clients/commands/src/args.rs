@@ -354,6 +354,9 @@ pub(crate) enum Verb {
 }
 
 #[cfg(test)]
+mod typed_values;
+
+#[cfg(test)]
 mod tests {
     use super::*;
     use clap::CommandFactory as _;

@@ -4,15 +4,17 @@
 
 use std::ffi::OsString;
 
-use clap::{Arg, CommandFactory as _, FromArgMatches as _, parser::ValueSource};
+use clap::{Arg, CommandFactory as _, FromArgMatches as _, error::ErrorKind, parser::ValueSource};
 
 use crate::args::RowenArgs;
 
-/// Parses a command line, and rejects its empty values.
+/// Parses a command line, and rejects its empty values and its counts with a sign.
 pub(crate) fn parse(words: impl IntoIterator<Item = OsString>) -> Result<RowenArgs, clap::Error> {
     let mut command = RowenArgs::command();
     let mut matches = command.try_get_matches_from_mut(words)?;
     rowen_terminal::reject_empty(&command, &matches, may_be_empty)?;
+    rowen_spec::reject_signed_counts(&command, &matches)
+        .map_err(|problem| clap::Error::raw(ErrorKind::ValueValidation, format!("{problem}\n")))?;
     let has_tls_flag = matches.value_source("tls") == Some(ValueSource::CommandLine);
     let mut args = RowenArgs::from_arg_matches_mut(&mut matches)
         .map_err(|error| error.format(&mut command))?;
@@ -51,7 +53,7 @@ mod tests {
         match parse(words) {
             Ok(_) => assert!(is_accepted, "{line}"),
             Err(error) => {
-                let is_empty = error.kind() == clap::error::ErrorKind::InvalidValue;
+                let is_empty = error.kind() == ErrorKind::InvalidValue;
                 assert!(!is_accepted && is_empty && error.exit_code() == 2, "{line}: {error}");
             }
         }

@@ -6,8 +6,6 @@
 mod guesses;
 
 use std::env;
-use std::error::Error as _;
-use std::num::{IntErrorKind, ParseIntError};
 use std::path::Path;
 
 use clap::builder::StyledStr;
@@ -65,19 +63,21 @@ pub(crate) fn parse() -> RowenArgs {
         }
         let words: Vec<_> =
             env::args_os().map(|word| word.to_string_lossy().into_owned()).collect();
-        hinted(error, &words).exit()
+        hinted(of_negative_value(&error, &words).unwrap_or(error), &words).exit()
     })
 }
 
 /// The error with a better tip, where there is one.
 fn hinted(mut error: clap::Error, words: &[String]) -> clap::Error {
+    if let Some(text) = count_message(&error) {
+        return clap::Error::raw(ErrorKind::ValueValidation, text + "\n");
+    }
     let wrong = error.get(ContextKind::InvalidArg).or(error.get(ContextKind::InvalidSubcommand));
     let Some(ContextValue::String(wrong)) = wrong else { return error };
     let is_unknown = error.kind() == ErrorKind::UnknownArgument;
     let submits = |word: &String| word == "submit" || word == "plan";
     let verb = words.iter().position(submits).filter(|_| is_unknown);
     let hint = lookalike(wrong)
-        .or_else(|| whole_number(&error))
         .or_else(|| job_in_list(wrong, words))
         .or_else(|| verb.and_then(|verb| command(words, verb + 1)))
         .or_else(|| verb.and_then(|_| of_slurm(wrong)))
@@ -91,11 +91,25 @@ fn hinted(mut error: clap::Error, words: &[String]) -> clap::Error {
     error
 }
 
-/// Explains the standard library's "invalid digit found in string".
-fn whole_number(error: &clap::Error) -> Option<String> {
-    let kind = error.source()?.downcast_ref::<ParseIntError>()?.kind();
-    (*kind == IntErrorKind::InvalidDigit)
-        .then(|| "use a whole number, without a unit or separators".to_owned())
+/// The message for a value that is not a whole number, with its cause.
+fn count_message(error: &clap::Error) -> Option<String> {
+    let (value, arg) = (error.get(ContextKind::InvalidValue)?, error.get(ContextKind::InvalidArg)?);
+    Some(format!("invalid value '{value}' for '{arg}': {}", rowen_spec::count_error(error)?))
+}
+
+/// The option's own error for `--limit -1`, where clap reads the value as an unknown option.
+fn of_negative_value(error: &clap::Error, words: &[String]) -> Option<clap::Error> {
+    let unknown = error
+        .get(ContextKind::InvalidArg)
+        .filter(|_| error.kind() == ErrorKind::UnknownArgument)?;
+    let unknown = Some(unknown.to_string()).filter(|word| word.parse::<i8>().is_ok())?;
+    let at = words
+        .windows(2)
+        .position(|pair| pair[0].starts_with('-') && pair[1].starts_with(&unknown))?;
+    let joined = [&words[..at], &[words[at..at + 2].join("=")], &words[at + 2..]].concat();
+    RowenArgs::try_parse_from(joined)
+        .err()
+        .filter(|error| error.kind() == ErrorKind::ValueValidation)
 }
 
 /// The command to use if a job ID was passed to a command that lists jobs.
@@ -165,8 +179,21 @@ mod tests {
     }
 
     #[test]
-    fn a_number_with_a_unit_is_explained() {
-        check("rowen queue set lab --guarantee 1k", "use a whole number");
+    fn the_error_for_a_count_names_its_cause() {
+        for (flags, cause) in [
+            ("--guarantee 1k", "without a unit"),
+            ("--guarantee 1,000", "without a separator"),
+            ("--guarantee -10", "must not be negative"),
+            ("--user-max-running -1", "must not be negative"),
+            ("--guarantee +4", "must not have a sign"),
+        ] {
+            let words = Vec::from_iter(
+                format!("rowen queue set lab {flags}").split(' ').map(str::to_owned),
+            );
+            let error = empty::parse(words.iter().map(Into::into)).unwrap_err();
+            let said = hinted(of_negative_value(&error, &words).unwrap_or(error), &words);
+            assert!(said.to_string().contains(cause) && said.exit_code() == 2, "{said}");
+        }
     }
 
     #[test]

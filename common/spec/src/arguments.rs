@@ -3,7 +3,7 @@
 use rowen_api::v1::{GuaranteedShape, JobState, LabelRule, job_settings::TimeLimit};
 use rowen_topology::Level;
 
-use crate::{Moment, now_ms, values};
+use crate::{Moment, counts::whole, now_ms, values};
 
 /// The name of each job state.
 const STATES: [(&str, JobState); 8] = [
@@ -32,6 +32,35 @@ pub fn dollars(text: &str) -> Result<u64, String> {
              write the amount without $, like 2.50 or 0.50"
         )),
         _ => Ok(micros),
+    }
+}
+
+/// Parses a total, such as a credit limit or a payment, into micro-dollars. Unlike a price, it can be in the thousands.
+pub(crate) fn amount(text: &str) -> Result<u64, String> {
+    let micros = dollars(text)?;
+    reject_thousands_point(text.trim().trim_start_matches('$')).map(|()| micros)
+}
+
+/// Rejects a number such as `20.000`, which many countries read as twenty thousand.
+///
+/// Rowen prints no zero in the third decimal place, so each number that it prints is accepted.
+pub(crate) fn reject_thousands_point(number: &str) -> Result<(), String> {
+    let (first, part) = number.split_once('.').unwrap_or_default();
+    let is_first_group = (1..=3).contains(&first.len()) && !first.starts_with('0');
+    if is_first_group && part.len() == 3 && part.ends_with('0') {
+        let decimal = number.trim_end_matches('0').trim_end_matches('.');
+        return Err(format!(
+            "{number} is ambiguous, because the point could be a thousands separator; write {first}{part} or {decimal}"
+        ));
+    }
+    Ok(())
+}
+
+/// Parses the name in a filter, where a list would match nothing.
+pub fn one_name(text: &str) -> Result<String, String> {
+    match text.contains(',') {
+        true => Err("takes one name, not a list".to_owned()),
+        false => Ok(text.to_owned()),
     }
 }
 
@@ -91,16 +120,16 @@ pub fn time_limit(text: &str) -> Result<TimeLimit, String> {
 
 /// Parses a guaranteed shape, `COUNTxLEVEL[:NODES]`. Returns `None` for `none`.
 pub fn shape(text: &str) -> Result<Option<GuaranteedShape>, String> {
-    if text == "none" {
+    if text.eq_ignore_ascii_case("none") {
         return Ok(None);
     }
     let wrong = || format!("{text:?} is not COUNTxLEVEL[:NODES], as in 2xnvlink or 1xblock:16");
     let (count, domain) = text.split_once('x').ok_or_else(wrong)?;
     let (level, nodes) = domain.split_once(':').unwrap_or((domain, "0"));
     Ok(Some(GuaranteedShape {
-        count: count.parse().map_err(|_| wrong())?,
+        count: whole(count).map_err(|_| wrong())?,
         level: level.parse::<Level>().map_err(|_| wrong())?.to_string(),
-        nodes: nodes.parse().map_err(|_| wrong())?,
+        nodes: whole(nodes).map_err(|_| wrong())?,
     }))
 }
 
@@ -125,7 +154,7 @@ pub fn replica_value(text: &str) -> Result<rowen_api::v1::ReplicaValue, String> 
 pub fn replica_range(text: &str) -> Result<rowen_api::v1::ReplicaRange, String> {
     let parsed = text.split_once('=').and_then(|(role, range)| {
         let (min, max) = range.split_once('-').unwrap_or((range, range));
-        let (min, max) = (min.trim().parse().ok()?, max.trim().parse().ok()?);
+        let (min, max) = (whole(min.trim()).ok()?, whole(max.trim()).ok()?);
         (min <= max && max > 0).then(|| rowen_api::v1::ReplicaRange {
             role: role.trim().to_owned(),
             min,

@@ -6,6 +6,7 @@
 mod arguments;
 mod cache;
 mod control;
+mod counts;
 mod document;
 mod environment;
 mod explain;
@@ -48,9 +49,10 @@ use rowen_text::Lookalike;
 
 pub use arguments::{
     dollars, duration, duration_text, expand_tasks, job_state, label_rule, millionths, moment,
-    price, replica_range, replica_value, shape, size_bytes, time_limit,
+    one_name, price, replica_range, replica_value, shape, size_bytes, time_limit,
 };
 pub use control::{new_dependencies, signal_number, slurm_dependency};
+pub use counts::{count_error, is_count, reject_signed_counts};
 pub use document::{Source, plain_text, read_text};
 pub use environment::{Brought, active_environment, brought, exported, variable};
 pub use fabric::{bare_range_notes, read_fabric, read_inventory};

@@ -31,7 +31,19 @@ pub fn job_warnings(source: &Source, spec: &JobSpec) -> Vec<Problem> {
             notes.push(Problem::new(field, text));
         }
     }
+    notes.extend(capped_failure_notice(spec));
     notes
+}
+
+fn capped_failure_notice(spec: &JobSpec) -> Option<Problem> {
+    let (failure_ms, notice_ms) = (spec.failure_notice_ms?, spec.notice_ms?);
+    (failure_ms > notice_ms).then(|| {
+        let [failure, notice] = [failure_ms, notice_ms].map(crate::duration_text);
+        let text = format!(
+            "{failure} is longer than the job's notice, so {notice} applies; raise notice too"
+        );
+        Problem::new("failure_notice", text)
+    })
 }
 
 fn appends(spec: &JobSpec) -> bool {
@@ -45,4 +57,19 @@ fn is_shared(spec: &JobSpec, file: &str) -> bool {
 /// The warnings for a valid filler, one line each.
 pub fn review_filler(source: &Source) -> Vec<String> {
     source.with_name(&source.file_notes(&Schema::of::<FillerFile>(Kind::Filler), &["working_dir"]))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failure_notice_above_the_notice_causes_a_warning() {
+        let check = |ms| {
+            let (failure_notice_ms, notice_ms) = (Some(ms), Some(30_000));
+            capped_failure_notice(&JobSpec { failure_notice_ms, notice_ms, ..JobSpec::default() })
+        };
+        assert!(check(60_000).unwrap().text.contains("so 30s applies"));
+        assert_eq!(check(30_000), None);
+    }
 }

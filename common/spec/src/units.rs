@@ -2,6 +2,8 @@
 
 use std::{ops::RangeInclusive, str::FromStr};
 
+use crate::counts::whole;
+
 /// The plausible memory of a worker or for a GPU. A smaller number is probably in GiB, and a larger one in bytes.
 pub(crate) const WORKER_MIB: RangeInclusive<u64> = 256..=1 << 26;
 
@@ -37,7 +39,7 @@ impl Size {
 /// A parser for a whole percentage, such as `20` or `20%`.
 pub fn percent_in(range: RangeInclusive<u32>) -> impl Fn(&str) -> Result<u32, String> + Clone {
     move |text| {
-        let percent = text.strip_suffix('%').unwrap_or(text).parse().ok();
+        let percent = whole(text.strip_suffix('%').unwrap_or(text)).ok();
         percent.filter(|percent| range.contains(percent)).ok_or_else(|| {
             format!("use a whole percentage from {} to {}", range.start(), range.end())
         })

@@ -1,5 +1,7 @@
 //! The entries of the file in which an operator describes models for marketplaces.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 /// The operator's declarations about one model.
@@ -21,6 +23,15 @@ pub struct ModelDetails {
     pub(crate) embeddings: bool,
     /// How clients can send images. If empty, the model accepts none.
     pub(crate) image_sources: Vec<ImageSource>,
+}
+
+/// The entry for a model or an alias. An exact name takes precedence over one in another letter case.
+pub(crate) fn find<'a>(
+    all: &'a BTreeMap<String, ModelDetails>,
+    name: &str,
+) -> Option<&'a ModelDetails> {
+    all.get(name)
+        .or_else(|| all.iter().find(|(own, _)| own.eq_ignore_ascii_case(name)).map(|(_, it)| it))
 }
 
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
@@ -71,4 +82,18 @@ fn country_code<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Str
     is_valid
         .then_some(code)
         .ok_or_else(|| serde::de::Error::custom("use two capital letters, such as US"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_entry_applies_in_any_letter_case() {
+        let text = r#"{"CHAT": {"zdr": true}, "chat": {"zdr": false}, "chat-8b": {"zdr": true}}"#;
+        let all = serde_json::from_str(text).unwrap();
+        let zdr =
+            ["Chat-8B", "chat", "chat-70b"].map(|name| find(&all, name).and_then(|it| it.zdr));
+        assert_eq!(zdr, [Some(true), Some(false), None]);
+    }
 }

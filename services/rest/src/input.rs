@@ -56,7 +56,7 @@ impl Params for () {
 
 impl<T: DeserializeOwned + JsonSchema + Send + 'static> Params for Query<T> {
     fn parse(query: &str) -> Result<Self> {
-        reject_empty_values(query)?;
+        check_values(query)?;
         // Python formats booleans as `True` and `False`.
         let booleans = boolean_fields::<T>();
         let pairs = form_urlencoded::parse(query.as_bytes()).map(|(name, value)| {
@@ -84,9 +84,14 @@ impl<T: DeserializeOwned + JsonSchema + Send + 'static> Params for Query<T> {
     }
 }
 
-fn reject_empty_values(query: &str) -> Result<()> {
-    form_urlencoded::parse(query.as_bytes())
-        .try_for_each(|(name, value)| reject_empty(&name, &value))
+/// Rejects an empty value, which would select everything, and a list of names, which would select nothing.
+fn check_values(query: &str) -> Result<()> {
+    form_urlencoded::parse(query.as_bytes()).try_for_each(|(name, value)| {
+        if ["queue", "tenant", "team", "user", "site", "gpu_model"].contains(&&*name) {
+            rowen_spec::one_name(&value).map_err(|problem| Error::invalid(&name, problem))?;
+        }
+        reject_empty(&name, &value)
+    })
 }
 
 /// The names of the boolean fields of `T`. The schema that lists them is generated once for each type.

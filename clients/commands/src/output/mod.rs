@@ -6,6 +6,7 @@
 mod bypasses;
 pub(crate) mod calendar;
 pub(crate) mod cells;
+pub(crate) mod changes;
 pub(crate) mod checks;
 pub(crate) mod cluster;
 pub(crate) mod context;

@@ -7,6 +7,7 @@ use rowen_api::v1::{
 };
 use rowen_client::{CallError, Client};
 
+use super::filters::warn_of_unknown_buyer;
 use super::session::{Session, WatchArgs};
 use crate::exit::Outcome;
 use crate::output::model as output;
@@ -18,7 +19,7 @@ pub(crate) enum BatchVerb {
     #[command(visible_alias = "ls", after_help = "Example:\n  rowen model batch list --all")]
     List {
         /// List only this buyer's batches [default: all that you can view]
-        #[arg(long, value_name = "TENANT")]
+        #[arg(long, value_name = "TENANT", value_parser = rowen_spec::one_name)]
         tenant: Option<String>,
         /// Include the batches that have ended.
         #[arg(long, short)]
@@ -39,7 +40,7 @@ pub(crate) enum BatchVerb {
     #[command(after_help = "Example:\n  rowen model batch files --tenant acme")]
     Files {
         /// List only this buyer's files [default: all that you can view]
-        #[arg(long, value_name = "TENANT")]
+        #[arg(long, value_name = "TENANT", value_parser = rowen_spec::one_name)]
         tenant: Option<String>,
         #[command(flatten)]
         watch: WatchArgs,
@@ -60,11 +61,13 @@ pub(super) async fn run(session: &mut Session, verb: BatchVerb) -> Outcome {
     match verb {
         BatchVerb::List { tenant, all, watch } => {
             let (tenant, colour) = (tenant.unwrap_or_default(), session.out.colour);
+            warn_of_unknown_buyer(&mut session.client, &tenant).await;
             let fetch = async |client: &mut Client| list(client, &tenant, all).await;
             session.list(watch.watch, fetch, |all| output::batches(&all.batches, colour)).await
         }
         BatchVerb::Files { tenant, watch } => {
             let (tenant, colour) = (tenant.unwrap_or_default(), session.out.colour);
+            warn_of_unknown_buyer(&mut session.client, &tenant).await;
             let fetch = async |client: &mut Client| files(client, &tenant).await;
             session.list(watch.watch, fetch, |all| output::files(&all.files, colour)).await
         }

@@ -13,6 +13,7 @@ use tonic::{Code, Status};
 
 use super::action::{Action, NO_MATCH};
 use super::choice::{JobIdsArgs, Selection, expand_ranges};
+use super::filters::warn_of_unknown;
 use super::one_by_one;
 use super::session::Session;
 use crate::exit::Outcome;
@@ -39,8 +40,10 @@ pub(super) async fn apply(session: &mut Session, jobs: JobIdsArgs, action: Actio
     let request = ChangeJobsRequest { request, ids, filter, change };
     let mut results = Vec::new();
     let received = receive(&mut session.client, &request, &mut results).await;
-    if received.is_ok() && results.is_empty() && request.filter.is_some() {
+    if let Some(filter) = request.filter.as_ref().filter(|_| received.is_ok() && results.is_empty())
+    {
         note(NO_MATCH);
+        warn_of_unknown(&mut session.client, &filter.queue, &filter.tenant).await;
     }
     let print = async |session: &mut Session, result: &ChangeJobResult| -> Outcome {
         match rejection(result) {

@@ -9,6 +9,7 @@ use rowen_terminal::note;
 use rowen_views::{BuyerChangedView, PaymentRecordedView, words};
 
 use super::session::Session;
+use super::settings::Subject;
 use crate::exit::Outcome;
 use crate::output::market as output;
 
@@ -97,6 +98,7 @@ pub(super) async fn run(session: &mut Session, verb: BuyerVerb) -> Outcome {
         BuyerVerb::Set { tenant, settings } => {
             let request = settings.message(&tenant, None);
             let (credit, approve) = (request.credit_micros, request.approved_micros);
+            let before = Subject::Buyer(tenant.clone()).before(session).await;
             let rowen_api::v1::Traded { index, warnings, .. } =
                 session.client.set_buyer(request).await?;
             warnings
@@ -114,7 +116,8 @@ pub(super) async fn run(session: &mut Session, verb: BuyerVerb) -> Outcome {
                 ),
             };
             let said = format!("Set buyer {tenant}{limit}. {next}");
-            session.done(&BuyerChangedView::new(&tenant, index), &said)
+            session.done(&BuyerChangedView::new(&tenant, index), &said)?;
+            before.print(session).await
         }
         BuyerVerb::List => {
             let listed = session.client.list_buyers(ListBuyersRequest {}).await?;

@@ -8,8 +8,9 @@ use rowen_api::v1::{
 
 use super::action::Action;
 use super::bulk;
-use super::choice::{JobIdsArgs, SetChoiceArgs};
+use super::choice::{JobIdsArgs, SetChoiceArgs, id_of};
 use super::session::Session;
+use super::settings::{Before, Subject};
 use crate::exit::{Outcome, UsageError};
 
 /// `job set`.
@@ -96,6 +97,16 @@ pub(super) async fn set(session: &mut Session, args: SetArgs) -> Outcome {
         hang_restarts,
         choice,
     } = args;
+    // Reading each job would slow a bulk change.
+    let before = match &ids[..] {
+        [id] if session.out.is_text() && !id.contains('[') => {
+            // After a rename, the old name no longer finds the job.
+            let stable =
+                if name.is_some() { id_of(&mut session.client, id).await.ok() } else { None };
+            Subject::Job(stable.unwrap_or(id.clone())).before(session).await
+        }
+        _ => Before::default(),
+    };
     let settings = Change::Set(JobSettings {
         name,
         queue,
@@ -108,7 +119,8 @@ pub(super) async fn set(session: &mut Session, args: SetArgs) -> Outcome {
         hang_restarts,
         ..Default::default()
     });
-    bulk::apply(session, JobIdsArgs { ids, choice: choice.into() }, Action::new(settings)).await
+    bulk::apply(session, JobIdsArgs { ids, choice: choice.into() }, Action::new(settings)).await?;
+    before.print(session).await
 }
 
 /// `job signal`.

@@ -16,7 +16,7 @@ pub(super) struct ChoiceArgs {
     #[arg(long, conflicts_with = "user")]
     me: bool,
     /// Select only this user's jobs; use the name shown by `rowen whoami`.
-    #[arg(short = 'u', long, value_name = "USER")]
+    #[arg(short = 'u', long, value_name = "USER", value_parser = rowen_spec::one_name)]
     pub(super) user: Option<String>,
     /// Select only jobs with this name; supports the wildcards * and ?, for example 'sweep-*'.
     #[arg(long, value_name = "NAME")]
@@ -25,10 +25,10 @@ pub(super) struct ChoiceArgs {
     #[arg(long, value_name = "STATE", value_delimiter = ',', value_parser = rowen_spec::job_state)]
     state: Vec<JobState>,
     /// Select only the jobs of this tenant or team.
-    #[arg(long, visible_alias = "team", value_name = "NAME")]
+    #[arg(long, visible_alias = "team", value_name = "NAME", value_parser = rowen_spec::one_name)]
     tenant: Option<String>,
     /// Select only jobs in this queue.
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", value_parser = rowen_spec::one_name)]
     queue: Option<String>,
 }
 
@@ -40,7 +40,7 @@ pub(super) struct SetChoiceArgs {
     #[arg(long, conflicts_with = "user")]
     me: bool,
     /// Select only this user's jobs; use the name shown by `rowen whoami`.
-    #[arg(short = 'u', long, value_name = "USER")]
+    #[arg(short = 'u', long, value_name = "USER", value_parser = rowen_spec::one_name)]
     user: Option<String>,
     /// Select only jobs with this name; supports the wildcards * and ?, for example 'sweep-*'.
     #[arg(long, value_name = "NAME")]
@@ -49,10 +49,10 @@ pub(super) struct SetChoiceArgs {
     #[arg(long, value_name = "STATE", value_delimiter = ',', value_parser = rowen_spec::job_state)]
     state: Vec<JobState>,
     /// Select only the jobs of this tenant or team.
-    #[arg(long, visible_alias = "team", value_name = "NAME")]
+    #[arg(long, visible_alias = "team", value_name = "NAME", value_parser = rowen_spec::one_name)]
     tenant: Option<String>,
     /// Select only jobs in this queue.
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", value_parser = rowen_spec::one_name)]
     in_queue: Option<String>,
 }
 

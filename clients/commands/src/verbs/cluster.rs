@@ -23,6 +23,7 @@ use super::replace_ca::{self, ReplaceCaArgs};
 use super::runtime::on_all_cores;
 use super::serve::{self, ServeArgs};
 use super::session::{Session, WatchArgs, client};
+use super::settings::Subject;
 use super::share_logs::{self, ShareLogsArgs};
 use crate::exit::{DONE, Outcome};
 use crate::global::GlobalArgs;
@@ -243,6 +244,7 @@ async fn wait_for_election(
 }
 
 async fn set_timing(session: &mut Session, args: TimingRequest) -> Outcome {
+    let before = Subject::Timing.before(session).await;
     let answer = session.client.set_timing(args.message(None)).await?;
     let view = TimingChangedView::new(&answer);
     let text = format!(
@@ -258,7 +260,8 @@ async fn set_timing(session: &mut Session, args: TimingRequest) -> Outcome {
         crate::output::cluster::defaults(view.defaults)
             .map_or(String::new(), |defaults| format!(" Defaults: {defaults}."))
     );
-    session.done(&view, &text)
+    session.done(&view, &text)?;
+    before.print(session).await
 }
 
 async fn set_clock(session: &mut Session, args: ClockArgs) -> Outcome {

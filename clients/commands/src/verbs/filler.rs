@@ -19,6 +19,7 @@ use super::file::{FileArgs, ValidateArgs, check_each};
 use super::logs::{self, Log, LogPart};
 use super::schema;
 use super::session::{Session, WatchArgs, client};
+use super::settings::Subject;
 use crate::exit::Outcome;
 use crate::global::GlobalArgs;
 use crate::output::Output;
@@ -166,7 +167,11 @@ pub(super) fn run(global: &GlobalArgs, verb: FillerVerb) -> Outcome {
         }),
         FillerVerb::Scale(ScaleArgs { name, max, min }) => {
             let scale = Change::Scale(Scale { max_instances: max, min_instances: min });
-            client(global, async |s| change(s, &name, scale, "Scaled").await)
+            client(global, async |s| {
+                let before = Subject::Filler(name.clone()).before(s).await;
+                change(s, &name, scale, "Scaled").await?;
+                before.print(s).await
+            })
         }
         FillerVerb::Endpoints(args) => client(global, async |s| endpoints::run(s, args).await),
         FillerVerb::Story(args) => client(global, async |s| story(s, args).await),

@@ -20,6 +20,7 @@ use super::bulk;
 use super::change::{self, SetArgs, SignalArgs};
 use super::choice::{ChoiceArgs, JobIdsArgs};
 use super::file::ValidateArgs;
+use super::filters::warn_of_unknown;
 use super::idle::{self, IdleArgs};
 use super::logs::{self, LogsArgs};
 use super::schema;
@@ -225,8 +226,12 @@ pub(super) async fn list(session: &mut Session, args: JobListArgs) -> Outcome {
     };
     let shows_usage = !out.is_whole()
         && (columns.iter().any(|column| column.is_usage()) || (out.is_csv() && columns.is_empty()));
+    let mut is_first = true;
     let fetch = async |client: &mut Client| {
         let answer = listed(client, &request, shows_usage).await?;
+        if std::mem::take(&mut is_first) && answer.jobs.is_empty() {
+            warn_of_unknown(client, &request.queue, &request.tenant).await;
+        }
         Ok(JobListView::new(&answer))
     };
     let text = |view: &JobListView| match out.is_csv() {
@@ -272,6 +277,9 @@ pub(super) async fn history(session: &mut Session, args: HistoryArgs) -> Outcome
             break;
         }
         jobs.push(JobView::new(&job));
+    }
+    if jobs.is_empty() {
+        warn_of_unknown(&mut session.client, &choice.queue(), &choice.tenant()).await;
     }
     out.with_own_csv().emit(&jobs, |jobs| match out.is_csv() {
         true => job_columns::csv(jobs, &columns, now_ms()),

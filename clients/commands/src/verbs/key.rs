@@ -13,6 +13,7 @@ use rowen_terminal::note;
 use rowen_views::KeysConfirmedView;
 
 use super::session::Session;
+use super::settings::Subject;
 use crate::exit::{Outcome, UsageError};
 use crate::output::{key as output, words};
 
@@ -33,7 +34,7 @@ pub(crate) enum KeyVerb {
     #[command(visible_alias = "ls", after_help = "Example:\n  rowen key list --all")]
     List {
         /// List only this buyer's keys.
-        #[arg(long, value_name = "TENANT")]
+        #[arg(long, value_name = "TENANT", value_parser = rowen_spec::one_name)]
         tenant: Option<String>,
         /// Include revoked and expired keys.
         #[arg(short = 'a', long)]
@@ -116,10 +117,13 @@ pub(super) async fn run(session: &mut Session, verb: KeyVerb) -> Outcome {
                 return Err(UsageError(text.into()).into());
             }
             warn_of_unknown_models(session, Some(&settings)).await;
-            let (key, settings) = (Some(key.selector()?), Some(settings));
+            let selector = key.selector()?;
+            let before = Subject::Key(selector.clone()).before(session).await;
+            let (key, settings) = (Some(selector), Some(settings));
             let key =
                 session.client.set_key(SetKeyRequest { request: None, key, settings }).await?;
-            session.print(&key, |key| output::show(key, style.colour))
+            session.print(&key, |key| output::show(key, style.colour))?;
+            before.print(session).await
         }
         KeyVerb::Revoke(key) => {
             let request = RevokeKeyRequest { request: None, key: Some(key.selector()?) };

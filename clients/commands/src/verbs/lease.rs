@@ -12,6 +12,7 @@ use rowen_api::v1::{
 use rowen_client::{CallError, Client};
 use rowen_terminal::note;
 
+use super::filters::warn_of_unknown_buyer;
 use super::session::{Session, WatchArgs};
 use crate::exit::{Outcome, UsageError};
 use crate::guard::{confirm, flags::can_ask};
@@ -35,7 +36,7 @@ pub(crate) enum LeaseVerb {
     #[command(visible_alias = "ls", after_help = "Example:\n  rowen lease list --all")]
     List {
         /// List only this buyer's leases.
-        #[arg(long, value_name = "TENANT")]
+        #[arg(long, value_name = "TENANT", value_parser = rowen_spec::one_name)]
         tenant: Option<String>,
         /// Include leases that ended in the last week.
         #[arg(short = 'a', long)]
@@ -143,6 +144,7 @@ pub(super) async fn run(session: &mut Session, verb: LeaseVerb) -> Outcome {
     let (id, done) = match verb {
         LeaseVerb::List { tenant, all, watch } => {
             let asked = ListLeasesRequest { tenant: tenant.unwrap_or_default(), all };
+            warn_of_unknown_buyer(&mut session.client, &asked.tenant).await;
             let fetch = async |client: &mut Client| client.list_leases(asked.clone()).await;
             return session
                 .list(watch.watch, fetch, |listed| output::list(&listed.leases, colour))

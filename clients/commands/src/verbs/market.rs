@@ -5,6 +5,7 @@ use rowen_api::v1::{GetRulesRequest, MarketRules, ReplaceMarketSecretRequest, Se
 use rowen_spec::requests::RulesRequest;
 
 use super::session::Session;
+use super::settings::{Before, Subject};
 use crate::exit::Outcome;
 use crate::output::market as output;
 
@@ -42,6 +43,7 @@ enum MarketVerb {
 
 /// `market …`. All subcommands but `replace-secret` print the rules.
 pub(super) async fn run(session: &mut Session, args: MarketArgs) -> Outcome {
+    let mut before = Before::default();
     if let Some(verb) = args.verb {
         let closed = |closed| SetRulesRequest {
             rules: Some(MarketRules { closed: Some(closed), ..MarketRules::default() }),
@@ -53,10 +55,16 @@ pub(super) async fn run(session: &mut Session, args: MarketArgs) -> Outcome {
             MarketVerb::Close => closed(true),
             MarketVerb::ReplaceSecret => return replace_secret(session).await,
         };
-        session.client.set_rules(request).await?;
+        before = Subject::Market.before(session).await;
+        let changed = session.client.set_rules(request).await?;
+        changed
+            .warnings
+            .iter()
+            .for_each(|warning| rowen_terminal::note(&format!("warning: {warning}")));
     }
     let rules = session.client.get_rules(GetRulesRequest {}).await?;
-    session.print(&rules, |rules| output::rules(rules, session.out.colour))
+    session.print(&rules, |rules| output::rules(rules, session.out.colour))?;
+    before.print(session).await
 }
 
 async fn replace_secret(session: &mut Session) -> Outcome {

@@ -7,7 +7,7 @@ use rowen_terminal::note;
 use rowen_views::{MemberInvitedView, TokenRotatedView};
 use sha2::{Digest as _, Sha256};
 
-use super::{session::Session, token::new_secret};
+use super::{session::Session, settings::Subject, token::new_secret};
 use crate::exit::Outcome;
 use crate::output::token as output;
 
@@ -17,7 +17,7 @@ pub(crate) struct MemberArgs {
     #[command(subcommand)]
     verb: MemberVerb,
     /// Buyer whose members to manage; buyers can omit this option.
-    #[arg(long, global = true, value_name = "TENANT")]
+    #[arg(long, global = true, value_name = "TENANT", value_parser = rowen_spec::one_name)]
     tenant: Option<String>,
 }
 
@@ -94,8 +94,10 @@ pub(super) async fn run(session: &mut Session, MemberArgs { verb, tenant }: Memb
         MemberVerb::Set { name, settings } => {
             let request = settings.message(&tenant, &name, None);
             let role = if request.is_admin { "an administrator" } else { "an ordinary member" };
+            let before = Subject::Member { tenant, name: name.clone() }.before(session).await;
             let changed = session.client.set_member(request).await?;
-            session.done(&changed, &format!("{name} is now {role} of {}.", changed.tenant))
+            session.done(&changed, &format!("{name} is now {role} of {}.", changed.tenant))?;
+            before.print(session).await
         }
         MemberVerb::Remove { name } => {
             let request = v1::RemoveMemberRequest { request: None, tenant, member: name.clone() };

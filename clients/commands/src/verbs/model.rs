@@ -12,6 +12,7 @@ use rowen_views::ModelChangedView;
 
 use super::batch::{self, BatchVerb};
 use super::session::{Session, WatchArgs};
+use super::settings::Subject;
 use crate::exit::{Outcome, UsageError};
 use crate::output::{OutputFormat, model as output};
 
@@ -145,10 +146,12 @@ async fn price(session: &mut Session, args: TokenPriceArgs) -> Outcome {
         price.from_unix_ms = 0;
     }
     let text = output::price_set(&price);
+    let before = Subject::TokenPrice(price.clone()).before(session).await;
     let request = SetTokenPriceRequest { request: None, price: Some(price) };
     let changed = session.client.set_token_price(request).await?;
     changed.warnings.iter().for_each(|warning| note(&format!("warning: {warning}")));
-    session.done(&ModelChangedView::new(args.model, changed.index), &text)
+    session.done(&ModelChangedView::new(args.model, changed.index), &text)?;
+    before.print(session).await
 }
 
 async fn alias(session: &mut Session, AliasArgs { alias, model, .. }: AliasArgs) -> Outcome {
@@ -156,10 +159,12 @@ async fn alias(session: &mut Session, AliasArgs { alias, model, .. }: AliasArgs)
         Some(model) => format!("Requests for {alias} now go to {model}."),
         None => format!("Removed the alias {alias}."),
     };
+    let before = Subject::Alias(alias.clone()).before(session).await;
     let request = SetAliasRequest { request: None, alias: alias.clone(), model };
     let changed = session.client.set_alias(request).await?;
     changed.warnings.iter().for_each(|warning| note(&format!("warning: {warning}")));
-    session.done(&ModelChangedView::new(alias, changed.index), &text)
+    session.done(&ModelChangedView::new(alias, changed.index), &text)?;
+    before.print(session).await
 }
 
 async fn ration(session: &mut Session, RationArgs { model, rpm, tpm, off }: RationArgs) -> Outcome {
@@ -173,10 +178,12 @@ async fn ration(session: &mut Session, RationArgs { model, rpm, tpm, off }: Rati
         Some(_) => format!("Rationed {model}: each tenant gets {}.", output::rates(limits)),
         None => format!("{model} is not rationed now."),
     };
+    let before = Subject::Ration(model.clone()).before(session).await;
     let request = RationModelRequest { request: None, model: model.clone(), limits };
     let changed = session.client.ration_model(request).await?;
     changed.warnings.iter().for_each(|warning| note(&format!("warning: {warning}")));
-    session.done(&ModelChangedView::new(model, changed.index), &text)
+    session.done(&ModelChangedView::new(model, changed.index), &text)?;
+    before.print(session).await
 }
 
 async fn reserve(session: &mut Session, args: ReserveArgs) -> Outcome {
@@ -193,8 +200,10 @@ async fn reserve(session: &mut Session, args: ReserveArgs) -> Outcome {
     let throughput =
         Some(Throughput { model: model.clone(), tokens_per_minute, instances, hour_micros });
     let filler = args.filler.unwrap_or_default();
+    let before = Subject::Buyer(tenant.clone()).before(session).await;
     let request = ReserveThroughputRequest { request: None, tenant, throughput, filler };
     let changed = session.client.reserve_throughput(request).await?;
     changed.warnings.iter().for_each(|warning| note(&format!("warning: {warning}")));
-    session.done(&ModelChangedView::new(model, changed.index), &text)
+    session.done(&ModelChangedView::new(model, changed.index), &text)?;
+    before.print(session).await
 }

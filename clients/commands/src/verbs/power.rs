@@ -8,6 +8,7 @@ use rowen_terminal::note;
 use rowen_views::words;
 
 use super::session::{Session, WatchArgs};
+use super::settings::Subject;
 use crate::exit::{Outcome, UsageError};
 use crate::output::power as output;
 
@@ -40,27 +41,31 @@ pub(super) async fn run(session: &mut Session, args: PowerArgs) -> Outcome {
     let fetch = async |client: &mut Client| client.get_power(GetPowerRequest {}).await;
     let colour = session.out.colour;
     let mut before = None;
-    let changed = match args.verb {
+    let (changed, old) = match args.verb {
         None => {
             return session
                 .list(args.watch.watch, fetch, |status| output::show(status, colour))
                 .await;
         }
         Some(PowerVerb::Declare(rating)) => {
-            session.client.declare_power(rating.message(None).map_err(UsageError::of_flag)?).await?
+            let request = rating.message(None).map_err(UsageError::of_flag)?;
+            let old = Subject::Power.before(session).await;
+            (session.client.declare_power(request).await?, old)
         }
         Some(PowerVerb::Set(limit)) => {
             let request = limit.message(None).map_err(UsageError::of_flag)?;
             warn_of_period(&request);
             before = Some(fetch(&mut session.client).await?.limits);
-            session.client.set_power_limit(request).await?
+            let old = Subject::Power.before(session).await;
+            (session.client.set_power_limit(request).await?, old)
         }
     };
     let status = fetch(&mut session.client).await?;
     if before.as_ref() == Some(&status.limits) {
         note("no limit has changed; check the name and the period");
     }
-    session.done(&changed, &output::show(&status, colour))
+    session.done(&changed, &output::show(&status, colour))?;
+    old.print(session).await
 }
 
 /// A time of day means its next occurrence, which surprises an operator who enters an event that has begun.

@@ -6,6 +6,7 @@ use rowen_spec::requests::PriceRequest;
 use rowen_views::PriceChangedView;
 
 use super::session::Session;
+use super::settings::Subject;
 use crate::exit::{Outcome, UsageError};
 use crate::output::{market as output, model};
 
@@ -45,6 +46,8 @@ pub(super) async fn run(session: &mut Session, verb: PriceVerb) -> Outcome {
 async fn set(session: &mut Session, args: PriceRequest) -> Outcome {
     let request = args.message(None).map_err(UsageError::of_flag)?;
     let price = request.price.clone().unwrap_or_default();
+    let before = Subject::Price(price.clone()).before(session).await;
     let index = session.client.set_price(request).await?.index;
-    session.done(&PriceChangedView::new(&price.gpu_model, index), &output::price_set(&price))
+    session.done(&PriceChangedView::new(&price.gpu_model, index), &output::price_set(&price))?;
+    before.print(session).await
 }

@@ -13,6 +13,7 @@ use rowen_views::{LimitListView, LimitUsageView, QueueChangedView, QueueListView
 
 use super::job::JobListArgs;
 use super::session::{Session, WatchArgs};
+use super::settings::Subject;
 use crate::exit::Outcome;
 use crate::output::queue;
 
@@ -65,7 +66,7 @@ pub(crate) struct QueueLimitsArgs {
     #[arg(value_name = "QUEUE")]
     name: Option<String>,
     /// Show this user instead of you.
-    #[arg(long, value_name = "[TENANT/]NAME")]
+    #[arg(long, value_name = "[TENANT/]NAME", value_parser = rowen_spec::one_name)]
     user: Option<String>,
     /// Show all users that have active jobs, usage or their own limits.
     #[arg(long, conflicts_with = "user")]
@@ -142,6 +143,7 @@ async fn set(session: &mut Session, args: QueueSetArgs) -> Outcome {
     let new = before.is_none();
     let spec = changed(before.unwrap_or_default(), &args);
     let name = args.name.as_str();
+    let old = Subject::Queue(name.to_owned()).before(session).await;
     let request = SetQueueRequest { request: None, spec: Some(spec) };
     let SetQueueResponse { index, warnings } = session.client.set_queue(request).await?;
     warnings
@@ -150,7 +152,8 @@ async fn set(session: &mut Session, args: QueueSetArgs) -> Outcome {
         .chain(args.settings.warnings())
         .for_each(|warning| note(&format!("warning: {warning}")));
     let done = if new { "Added" } else { "Changed" };
-    session.done(&QueueChangedView::new(name, index), &format!("{done} queue {name}."))
+    session.done(&QueueChangedView::new(name, index), &format!("{done} queue {name}."))?;
+    old.print(session).await
 }
 
 /// The settings of a queue after `queue set`.

@@ -12,6 +12,7 @@ use rowen_terminal::note;
 use rowen_views::{TeamChangedView, TeamListView, TeamView};
 
 use super::session::{Session, WatchArgs};
+use super::settings::Subject;
 use crate::exit::Outcome;
 use crate::output::team;
 
@@ -59,7 +60,7 @@ pub(crate) struct TeamListArgs {
     #[arg(long, visible_alias = "me", conflicts_with = "user")]
     mine: bool,
     /// List only this user's teams.
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", value_parser = rowen_spec::one_name)]
     user: Option<String>,
     #[command(flatten)]
     watch: WatchArgs,
@@ -161,14 +162,15 @@ async fn find(client: &mut Client, name: &str) -> Result<Option<Team>, CallError
 }
 
 async fn set(session: &mut Session, TeamSetArgs { name, settings }: TeamSetArgs) -> Outcome {
-    let (old, warnings) = (find(&mut session.client, &name).await?, settings.warnings());
+    let old = find(&mut session.client, &name).await?;
     let verb = if old.is_some() { "Changed" } else { "Added" };
-    let mut answer = session.client.set_team(settings.message(&name, old, None)).await?;
-    answer.warnings.extend(warnings.into_iter().map(str::to_owned));
+    let before = Subject::Team(name.clone()).before(session).await;
+    let answer = session.client.set_team(settings.message(&name, old, None)).await?;
     let new = find(&mut session.client, &name).await?.map(TeamView::new);
     let said = new.iter().flat_map(team::summary);
     let said = Vec::from_iter([format!("{verb} team {name}.")].into_iter().chain(said));
-    done(session, &name, answer, &said.join(" "))
+    done(session, &name, answer, &said.join(" "))?;
+    before.print(session).await
 }
 
 fn done(session: &Session, name: &str, answer: TeamChanged, said: &str) -> Outcome {

@@ -1,11 +1,11 @@
 //! `report`: prints usage, waiting time and goodput by month, or where the GPU time of some days went.
 
 use clap::{Args, builder::ArgPredicate};
-use rowen_api::v1::{GetLedgerRequest, GetReportRequest, ListQueuesRequest};
+use rowen_api::v1::{GetLedgerRequest, GetReportRequest};
 use rowen_terminal::note;
 use rowen_views::ReportView;
 
-use super::session::Session;
+use super::{filters::warn_of_unknown, session::Session};
 use crate::{
     exit::Outcome,
     output::{goodput, ledger},
@@ -32,16 +32,16 @@ pub(crate) struct ReportArgs {
     #[arg(long, value_name = "YYYY-MM")]
     to: Option<String>,
     /// Include only this tenant's jobs.
-    #[arg(long)]
+    #[arg(long, value_parser = rowen_spec::one_name)]
     tenant: Option<String>,
     /// Include only the jobs of this team, and of the teams below it.
-    #[arg(long)]
+    #[arg(long, value_parser = rowen_spec::one_name)]
     team: Option<String>,
     /// Include only this user's jobs.
-    #[arg(long)]
+    #[arg(long, value_parser = rowen_spec::one_name)]
     user: Option<String>,
     /// Include only this queue's jobs.
-    #[arg(long)]
+    #[arg(long, value_parser = rowen_spec::one_name)]
     queue: Option<String>,
 }
 
@@ -56,10 +56,10 @@ struct Days {
     #[arg(long, value_name = "DATE")]
     until: Option<String>,
     /// Include only GPUs of this model in that report.
-    #[arg(long, value_name = "MODEL")]
+    #[arg(long, value_name = "MODEL", value_parser = rowen_spec::one_name)]
     gpu_model: Option<String>,
     /// Include only GPUs in this site in that report.
-    #[arg(long)]
+    #[arg(long, value_parser = rowen_spec::one_name)]
     site: Option<String>,
 }
 
@@ -82,23 +82,19 @@ pub(super) async fn run(session: &mut Session, args: ReportArgs) -> Outcome {
     let [from, to, tenant, team, user, queue] =
         [from.or(month.clone()), to.or(month), tenant, team, user, queue]
             .map(Option::unwrap_or_default);
-    let request =
-        GetReportRequest { by, from, to, tenant, team, user, queue: queue.clone(), cached: false };
+    let request = GetReportRequest {
+        by,
+        from,
+        to,
+        tenant,
+        team: team.clone(),
+        user,
+        queue: queue.clone(),
+        cached: false,
+    };
     let report = ReportView::new(session.client.get_report(request).await?);
-    // A queue that was removed can still have usage, so the name is only checked if nothing matches.
-    if report.rows.is_empty() && is_unknown_queue(session, &queue).await {
-        note(&format!("warning: there is no queue {queue}; run `rowen queue list` to list queues"));
+    if report.rows.is_empty() {
+        warn_of_unknown(&mut session.client, &queue, &team).await;
     }
     session.print(&report, |report| goodput::report(report, session.out.style()))
-}
-
-/// False if the caller is not allowed to list queues.
-async fn is_unknown_queue(session: &mut Session, name: &str) -> bool {
-    if name.is_empty() {
-        return false;
-    }
-    let Ok(listed) = session.client.list_queues(ListQueuesRequest {}).await else { return false };
-    let mut specs = listed.queues.iter().filter_map(|queue| queue.spec.as_ref());
-    // The default queue is not listed until another queue has been created.
-    !(specs.any(|spec| spec.name == name) || listed.queues.is_empty() && name == "default")
 }

@@ -6,7 +6,7 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 
 use super::value::{Setting, cleared, lease_kind, limit, rate, without_defaults};
-use crate::Problem;
+use crate::{Problem, arguments::amount};
 
 /// Settings of a buyer. Omitted settings keep their values. In JSON, amounts are in millionths of a dollar.
 #[derive(Clone, Debug, Default, Args, Deserialize, JsonSchema)]
@@ -17,13 +17,13 @@ pub struct BuyerRequest {
     ///
     /// Leases that have not been billed yet count against the limit. With 0, the buyer can spend only
     /// what it has paid. To stop a buyer, use `rowen buyer suspend`.
-    #[arg(long = "credit", value_name = "DOLLARS", value_parser = crate::dollars)]
+    #[arg(long = "credit", value_name = "DOLLARS", value_parser = amount)]
     credit_micros: Option<u64>,
     /// Kinds of leases that the buyer may buy [default: all]
     #[arg(long, value_name = "KIND,...", value_delimiter = ',', value_parser = lease_kind)]
     kinds: Vec<String>,
     /// Approve one purchase of up to this amount that exceeds `market set --approval-above`.
-    #[arg(long = "approve", value_name = "DOLLARS", value_parser = crate::dollars)]
+    #[arg(long = "approve", value_name = "DOLLARS", value_parser = amount)]
     approved_micros: Option<u64>,
     /// Warn when less credit than this is left; `none` restores the default [default: a tenth of the limit or of the prepaid credit]
     #[arg(long = "low-credit", value_name = "DOLLARS|none", value_parser = threshold)]
@@ -174,7 +174,7 @@ impl PaymentRequest {
 }
 
 fn threshold(text: &str) -> Result<Setting<u64>, String> {
-    (text != super::limits::NONE).then(|| crate::dollars(text)).transpose().map(Setting)
+    (!text.eq_ignore_ascii_case(super::limits::NONE)).then(|| amount(text)).transpose().map(Setting)
 }
 
 fn mib(text: &str) -> Result<u64, String> {
@@ -184,7 +184,7 @@ fn mib(text: &str) -> Result<u64, String> {
 
 fn signed(text: &str) -> Result<i64, String> {
     let (sign, plain) = text.strip_prefix('-').map_or((1, text), |plain| (-1, plain));
-    i64::try_from(crate::dollars(plain)?)
+    i64::try_from(amount(plain)?)
         .map(|micros| sign * micros)
         .map_err(|_| format!("{text} is too large"))
 }

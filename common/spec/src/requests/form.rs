@@ -7,7 +7,7 @@ use clap::{
     error::{ContextKind, ErrorKind},
 };
 
-use crate::Problem;
+use crate::{Problem, count_error, reject_signed_counts};
 
 /// `field` returns the text for a flag or an argument. An empty text omits it, and each line repeats a repeatable flag.
 pub fn from_form<T: Args>(field: &dyn Fn(&str) -> String) -> Result<T, Problem> {
@@ -40,21 +40,26 @@ fn parse(command: Command, field: &dyn Fn(&str) -> String) -> Result<ArgMatches,
             _ => flags.push(format!("--{name}={text}")),
         }
     }
-    command.try_get_matches_from_mut([flags, positional].concat()).map_err(|error| {
-        let named = |kind| {
-            let shown = error.get(kind).map(ToString::to_string).unwrap_or_default();
-            command.get_arguments().find(|one| shown.starts_with(&one.to_string())).map_or("", name)
-        };
-        let text = match error.kind() {
-            ErrorKind::MissingRequiredArgument => "is required".to_owned(),
-            ErrorKind::ArgumentConflict => {
-                format!("cannot be combined with {}", named(ContextKind::PriorArg))
-            }
-            kind => error.source().map_or(kind.to_string(), ToString::to_string),
-        };
-        Problem::new(
-            named(ContextKind::InvalidArg),
-            text.replace("invalid digit found in string", "must be a whole number"),
-        )
-    })
+    let matches =
+        command.try_get_matches_from_mut([flags, positional].concat()).map_err(|error| {
+            let named = |kind| {
+                let shown = error.get(kind).map(ToString::to_string).unwrap_or_default();
+                command
+                    .get_arguments()
+                    .find(|one| shown.starts_with(&one.to_string()))
+                    .map_or("", name)
+            };
+            let text = match error.kind() {
+                ErrorKind::MissingRequiredArgument => "is required".to_owned(),
+                ErrorKind::ArgumentConflict => {
+                    format!("cannot be combined with {}", named(ContextKind::PriorArg))
+                }
+                kind => error.source().map_or(kind.to_string(), ToString::to_string),
+            };
+            Problem::new(
+                named(ContextKind::InvalidArg),
+                count_error(&error).map_or(text, str::to_owned),
+            )
+        })?;
+    reject_signed_counts(&command, &matches).map(|()| matches)
 }

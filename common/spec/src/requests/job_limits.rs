@@ -6,7 +6,10 @@ use rowen_api::v1::{JobLimit, QueueLimits, UserLimits};
 use rowen_state::model::{FieldError, LimitKind, LimitPeriod};
 
 use super::value::text_value;
-use crate::arguments::is_no_limit;
+use crate::{
+    arguments::{is_no_limit, reject_thousands_point},
+    counts::whole,
+};
 
 /// The word that removes a user's own limit.
 const INHERIT: &str = "default";
@@ -17,7 +20,9 @@ text_value!(pub(super) Borrows(bool), |text| match text.trim().to_lowercase().as
     "borrow" => Ok(true),
     _ => Err(format!("{text:?} is not a valid choice; use wait or borrow")),
 });
-text_value!(pub(super) ForUser(UserChange), str::parse);
+text_value!(pub(super) ForUser(Vec<UserChange>), for_users);
+// A queue that the REST API returned can be sent back, whichever names it has.
+text_value!(pub(super) StoredUser(UserChange), str::parse);
 
 /// A change of one user's own limits.
 #[derive(Clone, Debug)]
@@ -67,6 +72,35 @@ impl UserChange {
     }
 }
 
+/// Parses the value of `--for-user`, which can have a list of users.
+fn for_users(text: &str) -> Result<Vec<UserChange>, String> {
+    let typed: UserChange = text.parse()?;
+    if typed.user.contains('=') {
+        return Err(format!(
+            "{text:?} has limits for several users; repeat the option for each user"
+        ));
+    }
+    let change = |user: &str| Ok(UserChange { user: limited_user(user.trim())?, ..typed.clone() });
+    let all: Result<Vec<_>, String> = typed.user.split(',').map(change).collect();
+    // A stored name can be removed even if it cannot be set.
+    let is_removal = typed.limits.iter().all(|(_, new)| new.is_none());
+    if is_removal { Ok(all.into_iter().flatten().chain([typed]).collect()) } else { all }
+}
+
+/// Rejects a name that no user can have. The names of tenants are always in lowercase.
+fn limited_user(text: &str) -> Result<String, String> {
+    let tenant = text.split_once('/').map(|(tenant, _)| tenant);
+    if text.is_empty() {
+        return Err("the list of users has an empty name".to_owned());
+    }
+    if text.strip_suffix("/*").unwrap_or(text).contains(['*', '?']) || text.starts_with('@') {
+        return Err(format!(
+            "{text:?} is a pattern or a group; use names or TENANT/*, or set the limit for each user, as with --user-limit"
+        ));
+    }
+    Ok(tenant.map_or(text.to_owned(), |own| own.to_lowercase() + &text[own.len()..]))
+}
+
 /// Replaces or removes one limit of a list.
 pub(super) fn put(all: &mut Vec<JobLimit>, kind: LimitKind, mut new: Option<JobLimit>) {
     new.iter_mut().for_each(|new| keep_period(new, all.iter()));
@@ -94,13 +128,9 @@ fn limit(kind: LimitKind, text: &str) -> Result<JobLimit, String> {
         return Ok(count(kind, None));
     }
     if kind != LimitKind::Budget {
-        let invalid = |_| {
-            format!(
-                "{text:?} is not a valid value for {}; use a whole number, or `none`",
-                kind.as_str()
-            )
-        };
-        return Ok(count(kind, Some(text.parse().map_err(invalid)?)));
+        let invalid =
+            |cause| format!("{}={text} {cause}; use a whole number, or `none`", kind.as_str());
+        return Ok(count(kind, Some(whole(&text).map_err(invalid)?)));
     }
     let invalid = || {
         format!(
@@ -110,22 +140,36 @@ fn limit(kind: LimitKind, text: &str) -> Result<JobLimit, String> {
     let (hours, period) = text.split_once('/').unwrap_or((&text, ""));
     let period = period.trim().trim_end_matches("ly");
     if !period.is_empty() {
-        period.parse::<LimitPeriod>().map_err(|_| invalid())?;
+        let unknown = |_| format!("{text:?} has an unknown period; use month, quarter or total");
+        period.parse::<LimitPeriod>().map_err(unknown)?;
     }
     let hours = hours.trim().trim_end_matches('h');
+    if hours.starts_with(['-', '+']) {
+        return Err(format!("{text:?} has a sign; write the whole budget, or `none`"));
+    }
+    reject_thousands_point(hours)?;
+    let hours = ungrouped(hours);
     if hours.contains(',') {
         return Err(format!(
             "{text:?} has a comma; use a decimal point, and no thousands separator"
         ));
     }
     let is_plain = hours.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
-    let millionths = crate::millionths(hours).ok().filter(|_| is_plain).ok_or_else(invalid)?;
+    let millionths = crate::millionths(&hours).ok().filter(|_| is_plain).ok_or_else(invalid)?;
     // A budget that is given in minutes has no exact decimal, so hundredths of a second are rounded.
     let gpu_ms = (u128::from(millionths) * 36 + 50) / 100 * 10;
     Ok(JobLimit {
         period: period.to_owned(),
         ..count(kind, Some(gpu_ms.try_into().unwrap_or(u64::MAX)))
     })
+}
+
+/// Removes the commas from a number such as `1,000.00`, as Rowen prints it. Without the point, a comma could be decimal.
+fn ungrouped(number: &str) -> String {
+    let is_grouped = number.split_once('.').is_some_and(|(groups, part)| {
+        !part.contains(',') && groups.split(',').skip(1).all(|group| group.len() == 3)
+    });
+    if is_grouped { number.replace(',', "") } else { number.to_owned() }
 }
 
 #[cfg(test)]
@@ -138,7 +182,7 @@ mod tests {
     fn after(changes: &[&str]) -> Result<Vec<String>, String> {
         let mut all = QueueLimits::default();
         for change in changes {
-            change.parse::<UserChange>()?.apply(&mut all);
+            for_users(change)?.into_iter().for_each(|one| one.apply(&mut all));
         }
         Ok(QueueLimitsView::new(&all).user_limits)
     }
@@ -159,7 +203,32 @@ mod tests {
             after(&["lab/*:budget=5/quarterly", "lab/*:budget=6"]).unwrap(),
             ["lab/*:budget=6/quarter"]
         );
-        assert!(limit(LimitKind::Budget, "1,000.00/month").unwrap_err().contains("comma"));
+    }
+
+    #[test]
+    fn a_separator_in_a_budget_is_understood_or_rejected() {
+        let read = |text| limit(LimitKind::Budget, text).map(|budget| limit_text(&budget));
+        assert_eq!(read("1,000.00/month").unwrap(), "1000/month");
+        assert_eq!(read("20.125").unwrap(), "20.125/total");
+        assert!(read("20.000/quarter").unwrap_err().ends_with("write 20000 or 20"));
+        for text in ["1,000/month", "1.000,00", "1,5.0"] {
+            assert!(read(text).unwrap_err().contains("comma"), "{text}");
+        }
+    }
+
+    #[test]
+    fn each_user_of_a_list_is_limited() {
+        assert_eq!(after(&["ann, Lab/bob:gpus=2"]).unwrap(), ["ann:gpus=2", "lab/bob:gpus=2"]);
+        assert!(after(&["ann,bob:gpus=2", "ann,bob:default"]).unwrap().is_empty());
+    }
+
+    #[test]
+    fn a_stored_name_can_be_sent_back_and_removed() {
+        let mut all = QueueLimits::default();
+        "stu*:gpus=2".parse::<StoredUser>().unwrap().0.apply(&mut all);
+        assert_eq!(all.users[0].user, "stu*");
+        for_users("stu*:default").unwrap().into_iter().for_each(|one| one.apply(&mut all));
+        assert!(all.users.is_empty());
     }
 
     #[test]
@@ -169,7 +238,11 @@ mod tests {
             (":gpus=1", "is not USER:LIMIT"),
             ("alice:cpus=1", "is not a limit"),
             ("alice:gpus=-1", "use a whole number"),
-            ("alice:budget=5/week", "is not a budget"),
+            ("alice:budget=5/week", "unknown period"),
+            ("*:gpus=1", "is a pattern"),
+            ("stu*:gpus=1", "is a pattern"),
+            ("*/bob:gpus=1", "is a pattern"),
+            ("ann:gpus=4,bob:gpus=2", "repeat the option"),
             ("alice:budget=$5", "is not a budget"),
             ("alice:budget=1,500", "is not USER:LIMIT"),
         ] {

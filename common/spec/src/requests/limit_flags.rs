@@ -63,14 +63,14 @@ macro_rules! with_limits {
             ///
             /// The limits are `gpus`, `running`, `submitted`, `job-gpus`, `job-nodes` and `budget`. The value `none` exempts the
             /// user, and `default` restores the limit for each user. Use USER:default to restore all. USER is a name in any tenant,
-            /// TENANT/NAME, or TENANT/* for each user of a tenant.
+            /// TENANT/NAME, or TENANT/* for each user of a tenant. With a list such as ann,bob, each user has these limits.
             #[arg(long, help_heading = super::limit_flags::HEADING, value_name = "USER:LIMIT=VALUE,…")]
             #[serde(deserialize_with = "cleared")]
             for_user: Option<Vec<super::job_limits::ForUser>>,
-            /// The users with their own limits, each as in `for_user`. The list replaces the previous one.
+            /// The users with their own limits, each as in `for_user`, but with one exact name. The list replaces the previous one.
             #[arg(skip)]
             #[serde(deserialize_with = "cleared")]
-            user_limits: Option<Vec<super::job_limits::ForUser>>,
+            user_limits: Option<Vec<super::job_limits::StoredUser>>,
         }
 
         impl $name {
@@ -91,21 +91,10 @@ macro_rules! with_limits {
                 if self.user_limits.is_some() {
                     limits.users.clear();
                 }
-                for change in self.user_limits.iter().chain(&self.for_user).flatten() {
-                    change.0.clone().apply(limits);
+                let stored = self.user_limits.iter().flatten().map(|user| &user.0);
+                for change in stored.chain(self.for_user.iter().flatten().flat_map(|users| &users.0)) {
+                    change.clone().apply(limits);
                 }
-            }
-
-            fn limit_warnings(&self) -> impl Iterator<Item = &'static str> {
-                let counts = [
-                    self.max_running,
-                    self.user_max_running,
-                    self.max_submitted,
-                    self.user_max_submitted,
-                    self.max_job_gpus,
-                    self.max_job_nodes,
-                ];
-                super::limit_flags::warnings(&counts, [&self.budget, &self.user_budget]).into_iter().flatten()
             }
         }
     };
@@ -124,18 +113,4 @@ pub(super) fn change(all: &mut Vec<v1::JobLimit>, counts: &[(LimitKind, Count)],
     for (kind, new) in counts.chain(budget) {
         job_limits::put(all, kind, new.most.is_some().then_some(new));
     }
-}
-
-/// The warnings for a 0, which can be mistaken for no limit.
-pub(super) fn warnings(counts: &[Count], budgets: [&Budget; 2]) -> [Option<&'static str>; 2] {
-    let has_zero = counts.iter().any(|most| matches!(most, Some(Setting(Some(0)))));
-    let is_zero =
-        |budget: &&Budget| matches!(budget, Some(Setting(Some(own))) if own.0.most == Some(0));
-    [
-        has_zero.then_some("a limit of 0 allows no job; to remove a limit, use `none`"),
-        budgets
-            .iter()
-            .any(is_zero)
-            .then_some("a budget of 0 allows no job with GPUs; to remove a budget, use `none`"),
-    ]
 }

@@ -37,7 +37,7 @@ fn count(text: &str) -> Option<u64> {
             millionths(thousands).filter(|all| all % 1_000 == 0).map(|all| all / 1_000)
         }
         (_, Some(millions)) => millionths(millions),
-        _ => text.parse().ok(),
+        _ => crate::counts::whole(text).ok(),
     }
 }
 
@@ -52,7 +52,7 @@ pub(super) fn budget(text: &str) -> Result<OptionalBudget, String> {
         "month" | "mo" => "month",
         _ => return Err("use dollars per day or month, such as 50/day or 1000/month".to_owned()),
     };
-    match crate::dollars(amount)? {
+    match crate::arguments::amount(amount)? {
         // A shell turns an unquoted $50/day into 0/day.
         0 => Err("a budget of 0 would reject every request; write the amount without $, \
                   or use `none` for no budget"

@@ -11,7 +11,7 @@ use crate::{Moment, Problem};
 /// Several times the draw of any GPU. A higher value has the wrong unit.
 const MAX_GPU_WATTS: u64 = 20_000;
 
-text_value!(Watts(u64), watts);
+text_value!(Watts(u64), draw);
 // The end of a period depends on its start, so both are kept as text.
 text_value!(Time(String), |text| crate::moment(text).map(|_| text.to_owned()));
 text_value!(Limit(Option<u64>), |text| (!text.trim().eq_ignore_ascii_case("none"))
@@ -138,6 +138,18 @@ impl PowerLimitRequest {
     }
 }
 
+/// The draw of a node or a GPU. Nobody states a few watts with a fraction, so such a value has the wrong unit.
+fn draw(text: &str) -> Result<u64, String> {
+    let has_fraction =
+        text.split_once('.').is_some_and(|(_, part)| part.contains(|c| matches!(c, '1'..='9')));
+    match watts(text)? {
+        ..10 if has_fraction => Err(format!(
+            "{text:?} is less than 10 W; check the unit, as in 2.4kW, or use whole watts"
+        )),
+        watts => Ok(watts),
+    }
+}
+
 /// Rounds down to whole watts. The unit is required, because a limit that is 1,000 times too low sheds everything.
 fn watts(text: &str) -> Result<u64, String> {
     let invalid =
@@ -191,6 +203,8 @@ mod tests {
     #[test]
     fn a_value_with_a_likely_mistake_names_it() {
         assert!(watts("2,4kW").unwrap_err().contains("comma"));
+        assert!(draw("2.4W").unwrap_err().contains("check the unit"));
+        assert_eq!(["72.5W", "2.4kW", "0W"].map(|text| draw(text).unwrap()), [72, 2_400, 0]);
         assert!(watts("2.400W").unwrap_err().contains("thousands"));
         for (idle, busy, cause) in [("80W", "700kW", "unit"), ("700W", "80W", "less than")] {
             let body =

@@ -182,6 +182,17 @@ mod tests {
     }
 
     #[test]
+    fn a_point_is_ambiguous_only_in_a_total() {
+        assert_eq!(crate::dollars("1.250"), Ok(1_250_000));
+        assert!(crate::arguments::amount("$1.250").unwrap_err().ends_with("write 1250 or 1.25"));
+        assert!(
+            ["0.250", "1.125", "1000.000"]
+                .iter()
+                .all(|text| crate::arguments::amount(text).is_ok())
+        );
+    }
+
+    #[test]
     fn an_amount_that_the_shell_has_cut_is_rejected() {
         // These are what remains of $2.50, $50000 and $105.
         for text in [".50", "0000", "05"] {

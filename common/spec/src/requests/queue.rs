@@ -114,9 +114,9 @@ with_limits! {
         #[arg(long, value_name = "TIME")]
         #[serde(deserialize_with = "cleared")]
         min_run: Option<Span>,
-        /// Longest `--tolerance` that a job may have; the cluster's default tolerance replaces the default [default: 0s]
+        /// Longest `--tolerance` that a job may have, or `none` [default: the cluster's default tolerance]
         ///
-        /// A value, even 0s, also caps the cluster's default tolerance. Use `none` to remove the value.
+        /// A value, even 0s, also caps the cluster's default tolerance.
         ///
         /// A tolerance delays the release of a job's GPUs on an unreachable node, and therefore other queues' guarantees.
         #[arg(long, value_name = "TIME|none")]
@@ -137,7 +137,7 @@ with_limits! {
         #[serde(deserialize_with = "cleared")]
         default_time: Option<Setting<Span>>,
         /// CPUs per GPU for a job that requests no CPUs, or `none` [default: none]
-        #[arg(long, help_heading = POLICY, value_name = "CPUS|none", value_parser = cpus)]
+        #[arg(long, help_heading = POLICY, value_name = "CPUS|none")]
         #[serde(deserialize_with = "cleared")]
         default_cpus_per_gpu: Option<Setting<u32>>,
         /// Memory per GPU for a job that requests GPUs but no memory, or `none` [default: none]
@@ -227,9 +227,10 @@ impl std::str::FromStr for ModelQuota {
     fn from_str(text: &str) -> Result<ModelQuota, String> {
         let wrong = || format!("{text:?} is not MODEL=GUARANTEE:LIMIT, as in H100=64:128");
         let (model, quota) = text.rsplit_once('=').ok_or_else(wrong)?;
+        let model = crate::one_name(model)?;
         let (guarantee, limit) = quota.split_once(':').ok_or_else(wrong)?;
-        let guarantee_gpus = guarantee.parse().map_err(|_| wrong())?;
-        Ok(ModelQuota { gpu_model: model.to_owned(), guarantee_gpus, limit_gpus: gpus(limit)?.0 })
+        let guarantee_gpus = crate::counts::whole(guarantee).map_err(|_| wrong())?;
+        Ok(ModelQuota { gpu_model: model, guarantee_gpus, limit_gpus: gpus(limit)?.0 })
     }
 }
 
@@ -274,8 +275,7 @@ impl QueueRequest {
                 "--nodes: the queue uses only nodes with a label named all; for no restriction, use `none`",
             ),
         ];
-        let own = checks.into_iter().filter_map(|(applies, text)| applies.then_some(text));
-        own.chain(self.limit_warnings()).collect()
+        checks.into_iter().filter_map(|(applies, text)| applies.then_some(text)).collect()
     }
 
     /// The settings of the queue `name` after this request. `spec` has its previous settings.
@@ -385,9 +385,4 @@ fn memory_mib(text: &str, plausible_mib: RangeInclusive<u64>) -> Result<u64, Str
 
 fn order(text: &str) -> Result<String, FieldError> {
     Ok(text.parse::<JobOrder>()?.as_str().to_owned())
-}
-
-fn cpus(text: &str) -> Result<Setting<u32>, String> {
-    text.parse()
-        .map_err(|_| format!("{text:?} is not a number of CPUs; use a number such as 8, or `none`"))
 }

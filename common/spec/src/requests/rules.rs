@@ -138,5 +138,9 @@ impl RulesRequest {
 }
 
 fn amount_limit(text: &str) -> Result<Setting<u64>, String> {
-    Ok(Setting((!crate::arguments::is_no_limit(text)).then(|| crate::dollars(text)).transpose()?))
+    Ok(Setting(
+        (!crate::arguments::is_no_limit(text))
+            .then(|| crate::arguments::amount(text))
+            .transpose()?,
+    ))
 }

@@ -15,7 +15,7 @@ text_value!(ModelLimit(v1::Quota), |text| {
         .rsplit_once('=')
         .ok_or_else(|| format!("{text:?} is not MODEL=GPUS, as in H100=64"))?;
     Ok(v1::Quota {
-        gpu_model: model.trim().to_owned(),
+        gpu_model: crate::one_name(model.trim())?,
         guarantee_gpus: 0,
         limit_gpus: gpus(limit.trim())?.0,
     })
@@ -86,11 +86,6 @@ with_limits! {
 }
 
 impl TeamRequest {
-    /// The warnings for values that are valid, but can be mistaken for their opposite.
-    pub fn warnings(&self) -> Vec<&'static str> {
-        self.limit_warnings().collect()
-    }
-
     /// The message that sets the team `name`. `old` is the team as it is now.
     pub fn message(
         self,

@@ -37,7 +37,7 @@ pub struct TokenRequest {
     #[arg(long, value_name = "USER")]
     pub user: Option<String>,
     /// Most that a token with the role payments may record in a UTC day (in JSON, millionths of a dollar).
-    #[arg(long = "daily-cap", value_name = "DOLLARS", value_parser = crate::dollars)]
+    #[arg(long = "daily-cap", value_name = "DOLLARS", value_parser = crate::arguments::amount)]
     daily_cap_micros: Option<u64>,
     /// Validity period, at most one year [default: 30d]
     #[arg(long = "for", value_name = "TIME", default_value = "30d", hide_default_value = true)]

@@ -1,13 +1,13 @@
 //! The values in requests. Each has the same syntax in a flag and in a JSON string.
 
-use std::{fmt::Display, str::FromStr};
+use std::{any::Any, fmt::Display, num::ParseIntError, str::FromStr};
 
 use rowen_api::v1;
 use rowen_state::model::LeaseKind;
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer};
 
-use crate::{Moment, arguments::is_no_limit};
+use crate::{Moment, arguments::is_no_limit, counts};
 
 /// Defines a type that `$parse` reads from text.
 macro_rules! text_value {
@@ -80,14 +80,17 @@ impl<T> Default for Setting<T> {
     }
 }
 
-impl<T: FromStr<Err: Display>> FromStr for Setting<T> {
+impl<T: FromStr<Err: Display + 'static>> FromStr for Setting<T> {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
+        let no_count = || format!("{}; use a number such as 8, or `none`", counts::cause(text));
         match text.parse::<T>() {
+            Ok(_) if counts::has_plus(text) => Err(no_count()),
             Ok(value) => Ok(Setting((text != "none").then_some(value))),
             // A queue or a tenant can have the name `unlimited`, so a valid value takes precedence.
             Err(_) if is_no_limit(text) => Ok(Setting(None)),
+            Err(error) if (&error as &dyn Any).is::<ParseIntError>() => Err(no_count()),
             Err(error) => Err(error.to_string()),
         }
     }
@@ -98,9 +101,7 @@ pub(super) fn limit(setting: Option<Setting<u64>>) -> Option<v1::Limit> {
 }
 
 pub(super) fn gpus(text: &str) -> Result<Setting<u64>, String> {
-    let invalid =
-        |_| format!("{text:?} is not a number of GPUs; use a number such as 64, `none` or `all`");
-    if text == "all" { Ok(Setting(None)) } else { text.parse().map_err(invalid) }
+    if text.eq_ignore_ascii_case("all") { Ok(Setting(None)) } else { text.parse() }
 }
 
 pub(super) fn rate(text: &str) -> Result<Setting<u64>, String> {
@@ -137,5 +138,6 @@ pub(super) fn set<T, N>(field: &mut T, new: Option<N>, convert: impl FnOnce(N) -
 /// A list of members. It is empty if it has only the word `empty`.
 pub(super) fn member_list(names: Vec<String>, empty: &str) -> v1::MemberList {
     let names = Vec::from_iter(names.iter().map(|name| name.trim().to_owned()));
-    v1::MemberList { names: if names == [empty] { Vec::new() } else { names } }
+    let is_empty = matches!(&names[..], [only] if only.eq_ignore_ascii_case(empty));
+    v1::MemberList { names: if is_empty { Vec::new() } else { names } }
 }

@@ -57,6 +57,9 @@ fn a_value_that_cannot_have_its_intended_effect_is_rejected() {
     for (flag, value, fix) in [
         ("deny-accounts", "a,ALL", "allowed accounts"),
         ("lend", "none", "use 0"),
+        ("user-max-running", "1,000", "separator"),
+        ("user-max-running", "-1", "negative"),
+        ("guarantee", "+4", "sign"),
         ("default-mem-per-gpu", "64", "write 64GiB"),
         ("default-mem-per-cpu", "4", "write 4GiB"),
         ("default-mem-per-node", "8589934592", "write 8192MiB"),

@@ -42,7 +42,6 @@ const FOREIGN: &[(&str, &str, &[&str])] = &[
     ("serde", "common/spec/src/explain.rs", &[", expected ", "invalid socket address syntax", "invalid type: "]),
     ("serde", "common/spec/src/explain.rs", &["invalid value: integer ", "missing field ", "struct "]),
     ("serde", "common/spec/src/explain.rs", &["unknown field ", "unknown variant "]),
-    ("serde", "common/spec/src/requests/form.rs", &["invalid digit found in string"]),
     ("serde", "common/spec/src/syntax.rs", &[" at line ", "duplicate key"]),
     ("serde", "services/rest/src/input.rs", &["invalid type: unit variant, expected newtype variant"]),
     ("serde", "topology/src/import/mod.rs", &[" at line "]),

@@ -8,7 +8,7 @@ use crate::{
     api::pages,
     catalog::{Caller, Catalog, Model},
     config::Config,
-    model_details::ModelDetails,
+    model_details::{self, ModelDetails},
     responses::storage::Storage,
 };
 
@@ -21,8 +21,9 @@ pub(crate) fn models(config: &Config, catalog: &Catalog, caller: &Caller) -> Str
     let none = ModelDetails::default();
     let retains = !config.keep_responses.is_zero() && Storage::is_on_for(&caller.tenant);
     let data = catalog.offers(&caller.key).into_iter().map(|(name, model)| {
-        let details =
-            [name, &model.row.name].into_iter().find_map(|it| config.model_details.get(it));
+        let details = [name, &model.row.name]
+            .into_iter()
+            .find_map(|it| model_details::find(&config.model_details, it));
         let context = catalog.engine_of(&model.row.name).1;
         describe((name, model), details.unwrap_or(&none), context, retains)
     });

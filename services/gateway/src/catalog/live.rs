@@ -17,6 +17,8 @@ use crate::{
 /// The current catalog. It is locked before any other lock, and no lock is held across an `await`.
 pub(crate) struct LiveCatalog {
     catalog: RwLock<Catalog>,
+    /// The names in the file of `--model-details`.
+    described: Vec<String>,
     /// Wakes the held requests when an instance may have become usable.
     pub(crate) instances_changed: Notify,
     /// Starts an exchange with the leader early, to wake a model.
@@ -27,11 +29,12 @@ pub(crate) struct LiveCatalog {
 
 impl LiveCatalog {
     /// `links` is `None` if the gateway has no site.
-    pub(crate) fn new(links: Option<Arc<Links>>) -> LiveCatalog {
+    pub(crate) fn new(links: Option<Arc<Links>>, described: Vec<String>) -> LiveCatalog {
         let mut catalog = Catalog::default();
         catalog.instances.links = links;
         LiveCatalog {
             catalog: RwLock::new(catalog),
+            described,
             instances_changed: Notify::new(),
             demand_changed: Notify::new(),
             is_unsaved: AtomicBool::new(false),
@@ -62,6 +65,7 @@ impl LiveCatalog {
         let has_accounts = parts.iter().any(|it| {
             it.keys.len() + it.removed_keys.len() + it.tenants.len() + it.removed_tenants.len() > 0
         });
+        let is_reset = parts.iter().any(|it| it.is_reset);
         let mut catalog = self.catalog.write().unwrap_or_else(PoisonError::into_inner);
         let new = catalog.apply(parts, metrics);
         applied(catalog.reported);
@@ -69,6 +73,19 @@ impl LiveCatalog {
         if has_models {
             self.instances_changed.notify_waiters();
         }
+        if is_reset {
+            self.warn_of_unknown_models(&catalog);
+        }
         new
+    }
+
+    /// A model can be deployed later, so its details are not an error.
+    fn warn_of_unknown_models(&self, catalog: &Catalog) {
+        let known = || catalog.models.keys().chain(catalog.aliases.keys());
+        for name in
+            self.described.iter().filter(|it| !known().any(|own| own.eq_ignore_ascii_case(it)))
+        {
+            tracing::warn!(model = %name, "--model-details describes a model that is not served; see `rowen model list`");
+        }
     }
 }

@@ -63,7 +63,10 @@ impl Parts {
         let metrics = Arc::new(Metrics::new());
         let clock = Arc::new(Clock::start());
         let contact = Arc::new(Contact::new(clock.clone()));
-        let catalog = Arc::new(LiveCatalog::new(links.clone()));
+        let catalog = Arc::new(LiveCatalog::new(
+            links.clone(),
+            config.model_details.keys().cloned().collect(),
+        ));
         let in_use = Arc::new(InUse::default());
         let ledger = Arc::new(Mutex::new(Ledger::default()));
         let limits = Arc::new(Mutex::new(Limits::default()));

@@ -55,6 +55,7 @@ impl Query {
                             .map_err(|_| must_be("key", "the numeric ID of an API key"))?,
                     )
                 }
+                "model" if value.contains(',') => return Err(must_be("model", "one name")),
                 "model" => query.model = Some(value.into()),
                 "limit" => {
                     let limit = value.parse().ok().filter(|limit| (1..=1_000).contains(limit));
@@ -89,7 +90,8 @@ impl Query {
     }
 
     pub(crate) fn covers(&self, key: u64, model: &str) -> bool {
-        self.key.is_none_or(|it| it == key) && self.model.as_ref().is_none_or(|it| it == model)
+        self.key.is_none_or(|it| it == key)
+            && self.model.as_ref().is_none_or(|it| it.eq_ignore_ascii_case(model))
     }
 
     pub(crate) fn matches(&self, receipt: &Receipt) -> bool {
@@ -101,9 +103,12 @@ impl Query {
 
 /// A time from 1970 to 2286.
 fn time_ms(text: &str) -> Option<u64> {
+    let midnight = || Some(TimeZone::UTC.to_timestamp(text.parse::<Date>().ok()?.into()));
     let time = match text.parse() {
+        // As seconds, `2027`, `202701` and `20270131` would be in 1970. Only the last is a date.
+        Ok(1_000..100_000_000) => midnight()?,
         Ok(seconds) => Timestamp::from_second(seconds),
-        Err(_) if text.len() == 10 => TimeZone::UTC.to_timestamp(text.parse::<Date>().ok()?.into()),
+        Err(_) if text.len() == 10 => midnight()?,
         Err(_) => text.parse(),
     };
     time.ok()?.as_millisecond().try_into().ok().filter(|ms| *ms < 10_u64.pow(13))
@@ -129,7 +134,12 @@ mod tests {
         assert_eq!(check("month=2024-02"), february);
         assert_eq!(check("from=2024-02-01&to=1709251200"), february);
         assert_eq!(check("from=2024-02-01T01:00:00%2B01:00&to=2024-03-01T00:00Z"), february);
+        assert_eq!(check("from=20240201&to=20240301"), february);
         for text in [
+            "from=2024",
+            "from=202402",
+            "to=20241301",
+            "model=a,b",
             "month=2024-13",
             "month=2024-02&to=5",
             "from=-1",

@@ -198,8 +198,12 @@ impl v1::market_service_server::MarketService for MarketApi {
         let (principal, request) = (principal(&request)?, request.into_inner());
         let price = convert::price_from_proto(sent("price", request.price)?).map_err(invalid)?;
         let price = Price { voids_quotes: request.void_quotes.into(), ..price };
-        market_secret::ensure_secret(&self.0.log).await?;
-        self.trade(&principal, request.request, Trade::SetPrice(price)).await
+        if principal.rehearsal.is_none() {
+            market_secret::ensure_secret(&self.0.log).await?;
+        }
+        let warnings = crate::hosting::price_warnings::about_others(&self.0.log.view(), &price);
+        let traded = self.trade(&principal, request.request, Trade::SetPrice(price)).await?;
+        Ok(traded.map(|traded| v1::Traded { warnings, ..traded }))
     }
 
     async fn list_prices(
@@ -218,7 +222,15 @@ impl v1::market_service_server::MarketService for MarketApi {
             };
             Some(convert::price_to_proto(price, state))
         });
-        let hidden = principal(&request)?.tenant().map(|own| models::hidden_from(&view, own));
+        let hidden = principal(&request)?.tenant().map(|own| {
+            // A request for an alias costs the price of its model.
+            let aliases = market.aliases.keys().map(String::as_str);
+            let mut hidden = models::hidden_from(&view, own);
+            hidden.extend(aliases.filter(|name| {
+                rowen_state::commerce::hosting::TeamModels::resolve(&view, name) != *name
+            }));
+            hidden
+        });
         let hidden = hidden.unwrap_or_default();
         let token_prices = market
             .token_price_list(now_ms)
@@ -237,10 +249,18 @@ impl v1::market_service_server::MarketService for MarketApi {
     async fn set_rules(&self, request: Request<v1::SetRulesRequest>) -> Answer<v1::Traded> {
         let (principal, mut request) = (principal(&request)?, request.into_inner());
         let id = request.request.take();
+        let view = self.0.log.read().await?;
+        let queue = request.rules.as_ref().and_then(|rules| rules.queue.as_deref());
+        let is_unknown =
+            |name: &&str| !["", "default"].contains(name) && view.queue_named(name).is_none();
+        let warning = queue.filter(is_unknown).map(|name| {
+            format!("there is no queue {name} yet, so buyers cannot run jobs in it; create it with `rowen queue set`")
+        });
         let rules =
-            convert::changed_rules(&self.0.log.read().await?.commerce().market().rules, request)
-                .map_err(invalid)?;
-        self.trade(&principal, id, Trade::SetRules(rules)).await
+            convert::changed_rules(&view.commerce().market().rules, request).map_err(invalid)?;
+        let mut answer = self.trade(&principal, id, Trade::SetRules(rules)).await?;
+        answer.get_mut().warnings.extend(warning);
+        Ok(answer)
     }
 
     async fn replace_market_secret(
@@ -312,10 +332,8 @@ impl v1::market_service_server::MarketService for MarketApi {
         };
         let mut answer = self.trade(&principal, request, trade).await?;
         if is_new
-            && self
-                .0
-                .log
-                .view()
+            && super::shared::changed(&self.0, &principal, answer.get_ref().index)
+                .await?
                 .commerce()
                 .buyer_named(&tenant)
                 .is_some_and(|buyer| *buyer.keeps_queues)
