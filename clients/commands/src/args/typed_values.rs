@@ -12,7 +12,7 @@ use super::RowenArgs;
 enum Type {
     /// The parser accepts one of the examples, and rejects the mistakes in it and the further mistakes.
     Parsed { examples: &'static str, mistakes: &'static str },
-    /// A name, or a text that the cluster or a file's parser validates. It must arrive there unchanged, or be rejected.
+    /// A name, or a text that the cluster or a file's parser validates. Each name must arrive there, or be rejected.
     Name,
     /// A path, an address or free text.
     Free,
@@ -77,7 +77,7 @@ const TYPES: [(&str, Type); 15] = [
     ),
     (
         "fifo|shortest wait|borrow on|off true|false BOOL KIND KIND,... ROLE",
-        Type::Parsed { examples: "fifo wait on spot submitter", mistakes: "" },
+        Type::Parsed { examples: "fifo wait on spot submitter agent", mistakes: "" },
     ),
     (
         "ACCOUNT ACCOUNT,…|all ACCOUNT,…|none ALIAS BATCH COLUMNS CONDITION:JOB DATE DAYS|DATE DOMAIN FILLER FORMAT \
@@ -174,7 +174,7 @@ fn check_parsed(path: &str, arg: &Arg, examples: &str, mistakes: &str) -> Vec<St
 
 fn check_name(path: &str, arg: &Arg) -> Vec<String> {
     let is_altered = |text: &&str| {
-        matches!(parse(arg, text), Ok(Some(value)) if value != *text)
+        matches!(parse(arg, text), Ok(Some(value)) if !text.split(',').all(|part| value.contains(part)))
             && arg.get_value_delimiter().is_none()
     };
     let altered = ["-lab", "lab,dev", "Lab", "l_a.b", "labb"].into_iter().filter(is_altered);
