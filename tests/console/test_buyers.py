@@ -71,6 +71,8 @@ def test_an_invited_buyer_gets_a_first_token_without_the_command_line(new_tab, s
     assert guest.audit() == []
     rows = csv.DictReader(guest.download(guest.page.get_by_role("button", name="Download the month")).splitlines())
     assert sum(Decimal(row["cost"]) for row in rows) * 10**6 == cost
+    guest.send("Show")
+    guest.shows("#receipts", "trial-")
 
 
 def test_a_key_has_a_budget_streams_and_shows_its_use(new_tab, shop):
@@ -244,6 +246,68 @@ def test_a_prepaid_buyer_sees_that_its_credit_is_low(new_tab, shop):
     operator.shows(".notice", "already recorded")
     shop.run("buyer", "correct", "prepaid", "19", "--reason", "setup")
     tab.shows("#low-credit", "$1.00 of credit left")
+
+
+def test_a_correction_rejects_a_reference_and_payments_are_listed(new_tab, shop):
+    shop.run("buyer", "set", "exact", "--credit", "5")
+    shop.run("buyer", "paid", "exact", "3", "--reference", "wire-1")
+    tab = new_tab(shop)
+    tab.open("buyers/exact/adjust")
+    tab.choose("Kind", "correction")
+    tab.expect_status(400)
+    tab.send("Save", {"Amount, in dollars": "-2", "Reason": "outage", "Reference of the payment": "c-1"})
+    tab.shows("[role=alert]", "only a payment has references")
+    tab.open("invoice?buyer=exact")
+    tab.shows("[aria-label=Payments]", "wire-1")
+
+
+def test_a_suspended_buyer_is_told_why(new_tab, shop):
+    operator, tab = new_tab(shop), buyer(new_tab, shop, "late")
+    tab.expected_errors.add("ERR_INCOMPLETE_CHUNKED_ENCODING")
+    tab.open("submit")
+    operator.open("buyers/late")
+    operator.follow("Suspend, resume or close")
+    operator.choose("Status", "suspended")
+    operator.send("Save")
+    operator.shows("#preview", "lock out the keys")
+    operator.send("Confirm")
+    operator.shows("h1", "suspended")
+    tab.expect_status(401)
+    tab.send("Submit", {"Command": "true"})
+    tab.shows("[role=alert]", "account is suspended")
+    tab.open("market")
+    tab.shows("#ended", "account is suspended")
+
+    operator.follow("Suspend, resume or close")
+    operator.choose("Status", "active")
+    operator.send("Save")
+    tab.open("market")
+    tab.shows("h1", "Market")
+
+
+def test_an_alias_is_shown_has_no_price_of_its_own_and_names_the_keys_that_it_strands(new_tab, shop):
+    model = shop.json("model", "list")["models"][0]["name"]
+    operator, tab = new_tab(shop), buyer(new_tab, shop, "named")
+    operator.open("models/alias")
+    operator.send("Save", {"Alias": "chat", "Model": model})
+    operator.send("Confirm")
+    operator.open("prices/model")
+    operator.send("Save", {"Model": "chat", "Input": "7.77", "Output": "7.77"})
+    operator.shows(".warning", "is an alias")
+    operator.send("Confirm")
+    tab.open("prices")
+    expect(tab.page.locator("#model-prices")).not_to_contain_text("7.77")
+    tab.open("model?name=chat")
+    tab.shows("h1", model)
+    tab.open("new-key")
+    tab.send("Create a key", {"Key name": "front", "Models": "chat"})
+    tab.shows("main", '"model":"chat"')
+
+    operator.open("models/alias")
+    operator.send("Save", {"Alias": "chat"})
+    operator.shows(".warning", "can no longer call chat: front")
+    shop.run("model", "price", "chat", "--withdraw")
+    operator.send("Confirm")
 
 
 def test_the_job_form_names_the_hourly_price(new_tab, shop):

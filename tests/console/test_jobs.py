@@ -171,9 +171,41 @@ def test_a_node_is_drained_after_a_preview(tab, dev):
     assert dev.json("node", "show", node)["duty"] == "in service"
 
     tab.fill("Reason", "Replace a fan")
-    tab.press("Drain the node")
+    tab.send("Drain the node")
+    tab.send("Confirm")
     tab.shows("h1", re.compile(f"Node {node} .*drained"))
     tab.shows("#about", "Replace a fan")
     until(lambda: set(dev.json("job", "show", job)["nodes"]) - {node})
     tab.press("Return to service")
     tab.shows("h1", "in service")
+
+
+def test_a_drain_asks_about_a_job_that_started_after_its_preview(tab, dev):
+    tab.open("nodes/node1/drain")
+    tab.shows("#impact", "0 jobs")
+    job = submit(dev, "late", "-n 2 -g 8")
+    tab.send("Drain the node")
+    tab.shows("#preview", f"stop running job {job}")
+    assert dev.json("node", "show", "node1")["duty"] == "in service"
+
+
+def test_a_cancellation_asks_about_dependent_jobs(tab, dev):
+    job = submit(dev, "first", "-g 1")
+    tab.open(f"jobs/{job}")
+    child = submit(dev, "second", f"-g 1 --after ok:{job}", state="queued")
+    tab.send("Cancel")
+    tab.shows("#preview", f"job {child} ")
+    assert dev.json("job", "show", job)["state"] == "running"
+    tab.send("Confirm")
+    until(lambda: dev.json("job", "show", job)["state"] == "cancelled")
+
+
+def test_the_job_form_keeps_or_rejects_what_was_typed(tab, dev):
+    tab.open("submit")
+    tab.expect_status(400)
+    variables = "Environment, one NAME=VALUE on each line"
+    for name, env, label in [("über lauf", "", "name"), ("lr=0.01", "export A=1", "Environment")]:
+        tab.send("Submit", {"Name": name, "Command": "true", variables: env})
+        tab.shows("[role=alert]", re.compile(label, re.IGNORECASE))
+    tab.send("Submit", {variables: "A=1"})
+    tab.shows("h1", "lr=0.01")

@@ -205,3 +205,36 @@ def test_a_team_is_created_changed_and_removed(tab, dev):
     tab.send("Confirm")
     expect(tab.page.locator("#teams")).not_to_contain_text("nlp")
     dev.run("team", "remove", "default", "--yes")
+
+
+def test_the_queue_form_shows_the_warnings_of_the_command_before_it_saves(tab, dev):
+    dev.run("queue", "set", "zero", "--budget", "10", "--for-user", "ann:gpus=1", "--for-user", "bob:gpus=2")
+    tab.open("queues/zero/edit")
+    users = "Other limits for single users, one on each line"
+    tab.send("Save", {"Running jobs for each user": "0", "GPU-hours in total": "", users: "bob:gpus=3"})
+    [warning] = dev.json("queue", "set", "zero", "--user-max-running", "0", "--dry-run")["warnings"]
+    tab.shows(".warning", warning[1:].replace("`", ""))
+    tab.shows("#preview", "discard the recorded use of the budget")
+    assert dev.json("queue", "show", "zero")["limits"]["user_max_running"] is None
+    tab.send("Confirm")
+    assert dev.json("queue", "show", "zero")["limits"]["user_limits"] == ["bob:gpus=3"]
+    dev.run("queue", "remove", "zero")
+
+
+def test_a_new_grace_period_warns_that_the_old_price_stays(tab, dev):
+    dev.run("price", "set", "H100", "--kind", "spot", "--per-gpu-hour", "1.39")
+    tab.open("prices")
+    tab.page.get_by_role("row", name="$1.39").get_by_role("link", name="Change").click()
+    tab.send("Save", {"Dollars per GPU-hour": "2", "Notice for spot": "5m", "From, in UTC": "2020-01-01"})
+    tab.shows(".warning", "$1.39 with 2m notice stays on sale")
+    tab.shows("#preview", "starting now")
+
+
+def test_a_copy_does_not_declare_what_was_its_queues_default(tab, dev):
+    dev.run("queue", "set", "saving", "--checkpoint-on-notice-gpus", "4")
+    job = submit(dev, "small", "-g 2 --queue saving")
+    tab.open(f"jobs/{job}")
+    tab.shows("#about", "Saves a checkpoint")
+    tab.follow("Copy")
+    tab.send("Submit the copy", {"GPUs per worker": "8", "Queue": "default"})
+    expect(tab.page.locator("#about")).not_to_contain_text("Saves a checkpoint")

@@ -31,7 +31,7 @@ POLICY = {
     "": """new-queue queues/*/edit queues/*/remove new-reservation reservations/*/cancel new-check checks/*/edit
         checks/*/remove health/rules health/reset prices/gpu prices/model new-buyer buyers/*/edit buyers/*/adjust
         >buyers/*/invite <tokens new-token tokens/*/revoke fillers/*/scale >nodes/*/* >keys/*/confirm market/open
-        new-join-token new-team teams/*/edit teams/*/remove""",
+        models/alias buyers/*/status new-join-token new-team teams/*/edit teams/*/remove""",
 }
 RULES = [(rule, roles.split()) for roles, rules in POLICY.items() for rule in rules.split()]
 

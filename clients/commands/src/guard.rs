@@ -34,6 +34,7 @@ struct DryRunView<'a> {
     effects: &'a [DryRunEffect],
     dry_run: bool,
     omitted: u64,
+    warnings: &'a [String],
 }
 
 /// `None` if the command sends its changes without a review, as it does in scripts.
@@ -77,9 +78,10 @@ fn ask(question: &Printable) -> anyhow::Result<()> {
 
 /// Prints a dry run. Always fails, with the command's own error or with [`DryRunEnded`], so that nothing is sent.
 fn report(out: Output, result: &DryRunResponse) -> anyhow::Result<()> {
-    let DryRunResponse { effects, omitted, rejections } = result;
+    let DryRunResponse { effects, omitted, rejections, warnings } = result;
+    warnings.iter().for_each(|warning| note(&format!("warning: {warning}")));
     if rejections.is_empty() || !effects.is_empty() {
-        out.emit(&DryRunView { dry_run: true, effects, omitted: *omitted }, |_| {
+        out.emit(&DryRunView { dry_run: true, effects, omitted: *omitted, warnings }, |_| {
             let heading = match effects.is_empty() {
                 true => "Dry run: nothing was changed. The command would not stop or discard anything now.",
                 false => "Dry run: nothing was changed. The command would:",
@@ -115,6 +117,13 @@ fn question(
         Ok(result) => ["This command will:".to_owned()]
             .into_iter()
             .chain(lines(&result, PROMPT_LINES))
+            .chain(
+                result
+                    .warnings
+                    .iter()
+                    .take(PROMPT_LINES)
+                    .map(|warning| format!("warning: {warning}")),
+            )
             .collect(),
         Err(error) if is_unavailable(&error) => return Err(error),
         Err(_) if is_one_job => return Ok(None),

@@ -214,8 +214,10 @@ impl LimitUsageView {
             .user
             .as_ref()
             .map_or("the shared budget".to_owned(), |user| format!("the budget of {user}"));
-        let reset =
-            budget.reset_ms.map(|ms| format!(" until {}", words::minute(ms))).unwrap_or_default();
+        let reset = budget
+            .reset_ms
+            .map(|ms| format!(" until {} UTC", words::minute(ms)))
+            .unwrap_or_default();
         Some(format!(
             "{whose} in {}{} has {} left{reset}",
             if self.team.is_none() { "queue " } else { "" },

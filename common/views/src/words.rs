@@ -271,7 +271,7 @@ pub fn ssh_keys(lease: &rowen_api::v1::Lease) -> Vec<String> {
 /// The warning for a buyer whose credit is low.
 pub fn low_credit(buyer: &rowen_api::v1::Buyer) -> Option<String> {
     let (tenant, left) = (&buyer.tenant, money(buyer.left_micros.max(0)));
-    buyer.is_low.then(|| match buyer.left_micros > 0 {
+    (buyer.is_low || buyer.left_micros <= 0).then(|| match buyer.left_micros > 0 {
         true => format!(
             "{tenant} has {left} of credit left; requests and purchases stop when it runs out"
         ),

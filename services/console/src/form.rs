@@ -39,6 +39,7 @@ pub(crate) enum Stop {
 pub(crate) struct Preview {
     /// Phrases that continue "This would".
     effects: Vec<String>,
+    warnings: Vec<String>,
     /// The number of affected jobs, their users and their lost work.
     impact: Option<String>,
     /// The value with which the form confirms these effects.
@@ -89,11 +90,11 @@ impl Form {
         Ok(rowen_spec::requests::from_form(&|name| self.change(visit, name))?)
     }
 
-    /// Returns to the previous page, or first shows the server's warnings.
+    /// Returns to the previous page, or first shows warnings that no preview had.
     pub(crate) fn done(&self, warnings: &[String]) -> Step<Reply> {
         let body = html! {
             h1 { "Saved" }
-            @for warning in warnings { p.notice { (prose(&sentence(warning))) } }
+            (notices(warnings))
             a.button.primary href=(self.back) { "Continue" }
         };
         Ok(if warnings.is_empty() {
@@ -117,6 +118,11 @@ impl Form {
         }
         match apply.await {
             Ok(reply) => Ok(reply),
+            Err(Stop::Failed(error)) if error.code() == "idempotency_key_reused" => {
+                let message =
+                    "this form has already been sent, and its result cannot be shown again";
+                self.show(visit, Some(&Error::new(error.status(), error.code(), message)), None)
+            }
             Err(Stop::Failed(error)) => self.show(visit, Some(&error), None),
             Err(Stop::Preview(preview)) => self.show(visit, None, Some(&preview)),
         }
@@ -155,7 +161,7 @@ impl Form {
             form.card.stack method="post" action=(url(&visit.segments(), &[])) autocomplete="off" {
                 (hidden("once", &visit.next_once(error)?))
                 (hidden("confirmed", &confirmed.unwrap_or_default()))
-                @if let Some(preview) = preview { (list(&preview.effects, preview.impact.as_deref())) }
+                @if let Some(preview) = preview { (list(&preview.effects, preview.impact.as_deref())) (notices(&preview.warnings)) }
                 @if !self.intro.is_empty() { p.muted { (prose(&self.intro)) } }
                 @if !self.fields.is_empty() { div.grid { @for field in &self.fields { (field.render(visit)) } } }
                 div.actions {
@@ -180,6 +186,10 @@ impl Form {
     }
 }
 
+fn notices(warnings: &[String]) -> Markup {
+    html! { @for warning in warnings.iter().take(SHOWN_EFFECTS) { p.notice.warning { (prose(&sentence(warning))) } } }
+}
+
 pub(crate) fn list(effects: &[String], impact: Option<&str>) -> Markup {
     html! {
         div #preview .notice role="status" {
@@ -197,38 +207,58 @@ pub(crate) fn list(effects: &[String], impact: Option<&str>) -> Markup {
 
 /// Stops at a preview if the user has asked for one, or has not yet seen exactly these effects.
 pub(crate) fn confirm(visit: &Visit, effects: Vec<String>) -> Step<()> {
-    confirm_identified(visit, &effects.join("\n"), effects, None)
+    let fingerprint = fingerprint(&effects.join("\n"));
+    ask(visit, Preview { effects, warnings: Vec::new(), impact: None, fingerprint })
 }
 
-/// Like [`confirm`], but adds the effects that a dry run of `request` finds.
-pub(crate) async fn review(visit: &Visit, request: Kind, mut effects: Vec<String>) -> Step<()> {
-    let request = v1::DryRunRequest { requests: vec![v1::GuardedRequest { kind: Some(request) }] };
-    let result = visit.call.dry_runs().dry_run(request).await?.into_inner();
+/// Like [`confirm`], but adds the effects and the warnings that a dry run of `request` finds.
+pub(crate) async fn review(visit: &Visit, request: Kind, effects: Vec<String>) -> Step<()> {
+    review_with(visit, request, effects, Vec::new()).await
+}
+
+/// `warnings` are about how the values were typed.
+pub(crate) async fn review_with(
+    visit: &Visit,
+    request: Kind,
+    mut effects: Vec<String>,
+    mut warnings: Vec<String>,
+) -> Step<()> {
+    let result = dry_run(visit, request).await?;
     if let Some(rejection) = result.rejections.first() {
         let status = Status::new(rejection.code.into(), &rejection.message);
         return Err(rejection.parts.clone().unwrap_or_default().attach(status).into());
     }
-    let (mut identity, impact) = (effects.join("\n"), rowen_views::impact(&result));
+    let impact = rowen_views::impact(&result);
+    warnings.extend(result.warnings);
+    let mut identity = format!("{}\n{}", warnings.len(), effects.join("\n"));
     for v1::DryRunEffect { kind, name, message, .. } in result.effects {
         // The amounts in these messages change with time, so a confirmation of them would never be current.
         let has_amount = ["billing", "buyer"].contains(&&*kind);
         identity += &format!("\n{kind} {}", if has_amount { &name } else { &message });
         effects.push(message);
     }
-    confirm_identified(visit, &identity, effects, impact)
+    ask(visit, Preview { effects, warnings, impact, fingerprint: fingerprint(&identity) })
 }
 
-fn confirm_identified(
-    visit: &Visit,
-    identity: &str,
-    effects: Vec<String>,
-    impact: Option<String>,
-) -> Step<()> {
-    let fingerprint = hex::encode(&Sha256::digest(identity)[..8]);
-    let is_confirmed = effects.is_empty() || visit.field("confirmed") == fingerprint;
-    if is_confirmed && visit.field("preview").is_empty() {
+pub(crate) async fn dry_run(visit: &Visit, request: Kind) -> Result<v1::DryRunResponse> {
+    let request = v1::DryRunRequest { requests: vec![v1::GuardedRequest { kind: Some(request) }] };
+    Ok(visit.call.dry_runs().dry_run(request).await?.into_inner())
+}
+
+pub(crate) fn fingerprint(effects: &str) -> String {
+    hex::encode(&Sha256::digest(effects)[..8])
+}
+
+/// Whether a form with these effects may be applied.
+pub(crate) fn is_confirmed(visit: &Visit, has_effects: bool, fingerprint: &str) -> bool {
+    visit.field("preview").is_empty() && (!has_effects || visit.field("confirmed") == fingerprint)
+}
+
+fn ask(visit: &Visit, preview: Preview) -> Step<()> {
+    let has_effects = !(preview.effects.is_empty() && preview.warnings.is_empty());
+    if is_confirmed(visit, has_effects, &preview.fingerprint) {
         Ok(())
     } else {
-        Err(Stop::Preview(Preview { effects, impact, fingerprint }))
+        Err(Stop::Preview(preview))
     }
 }

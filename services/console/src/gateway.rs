@@ -42,8 +42,8 @@ pub(crate) async fn call(
             "enter the secret of a key, which starts with sk-rowen-",
         ));
     }
-    let mut problem = "no gateway that this key can use has a known address; an operator must run `rowen gateway` \
-                       with `--public-url`, and with `--site` if the key is limited to sites"
+    let mut problem = "no gateway that this key can use is running with a known address; try again later, or ask an operator, who \
+                       may need to start one with `--public-url` or `--site`"
         .to_owned();
     let for_key = v1::GetTrafficRequest { key_sha256: Sha256::digest(key).to_vec() };
     for base in visit.call.console().get_traffic(for_key).await?.into_inner().gateway_urls {

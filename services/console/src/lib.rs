@@ -83,6 +83,11 @@ async fn handle(State(console): State<Arc<Console>>, request: Request) -> Respon
     };
     let reply = async {
         if visit.is_post() {
+            if visit.ended.is_some()
+                && !visit.segments().iter().any(|first| first.starts_with("sign-"))
+            {
+                return sign_in::redirect(&visit);
+            }
             let limit = if visit.is_signed_in() { MAX_FORM_BYTES } else { MAX_SIGN_IN_BYTES };
             let form = axum::body::to_bytes(body, limit).await.map_err(|_| {
                 Error::new(
@@ -111,7 +116,7 @@ async fn route(console: &Arc<Console>, visit: &Visit) -> Result<Reply> {
         ["events"] if !is_post => {
             Ok(Reply::Other(live::events(console.clone(), visit).into_response()))
         }
-        _ if !visit.is_signed_in() => Ok(sign_in::redirect(visit)),
+        _ if !visit.is_signed_in() => sign_in::redirect(visit),
         ["jobs", id, "terminal"] if is_post => console.terminals.open(visit, id).await,
         ["terminals", id] if is_post => console.terminals.send(visit, id).await,
         _ => pages::serve(visit).await,

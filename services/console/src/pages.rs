@@ -1,6 +1,7 @@
 //! Maps paths to pages and actions.
 
 mod activity;
+mod aliases;
 mod batches;
 mod bulk;
 mod buyers;
@@ -231,6 +232,8 @@ fn form<'a>(visit: &'a Visit, segments: &[&'a str]) -> Handler<'a> {
         ["market", "open"] => ("operate", market::open(visit).boxed()),
         ["prices", "gpu"] => ("operate", prices::of_gpus(visit).boxed()),
         ["prices", "model"] => ("operate", prices::of_model(visit).boxed()),
+        ["models", "alias"] => ("operate", aliases::set(visit).boxed()),
+        ["buyers", name, "status"] => ("operate", buyers::set_status(visit, name).boxed()),
         ["new-buyer"] => ("operate", buyers::create(visit).boxed()),
         ["buyers", name, "edit"] => ("operate", buyers::edit(visit, name).boxed()),
         ["buyers", name, "adjust"] => ("operate", buyers::adjust(visit, name).boxed()),
@@ -265,7 +268,7 @@ fn action<'a>(visit: &'a Visit, segments: &[&'a str]) -> Handler<'a> {
         ["jobs", id, "again"] => ("submit-jobs", job::run_again(visit, id).boxed()),
         ["submit"] => ("submit-jobs", submit::send(visit).boxed()),
         ["teams", name, "use"] => ("submit-jobs", team_form::choose(visit, name).boxed()),
-        ["nodes", name, duty] => ("", node::change(visit, name, duty).boxed()),
+        ["nodes", name, duty] => ("operate", node::change(visit, name, duty).boxed()),
         ["buyers", name, "invite"] => ("operate", buyers::invite(visit, name).boxed()),
         ["keys"] => ("buy", keys::create(visit).boxed()),
         ["keys", id, "confirm"] => ("", keys::reactivate(visit, id).boxed()),
@@ -273,7 +276,7 @@ fn action<'a>(visit: &'a Visit, segments: &[&'a str]) -> Handler<'a> {
         ["playground", "key"] => ("buy", playground::create_trial_key(visit).boxed()),
         ["batches"] => ("buy", batches::create(visit).boxed()),
         ["batches", "file"] => ("buy", batches::download(visit).boxed()),
-        ["batches", id, "cancel"] => ("", batches::cancel(visit, id).boxed()),
+        ["batches", id, "cancel"] => ("buy", batches::cancel(visit, id).boxed()),
         ["leases"] => ("", quote::buy(visit).boxed()),
         _ => return None,
     })

@@ -17,16 +17,23 @@ use tokio::sync::{Mutex, OnceCell};
 
 use crate::{
     Console,
-    visit::{COOKIE, Page, Reply, Result, Visit, own_target, random_hex, url},
+    visit::{COOKIE, Page, Reply, Result, SUSPENDED, Visit, own_target, random_hex, url},
     widgets::{action, copyable, hidden, link_button, prose, sentence, time},
 };
 
 /// The lock lets callers who are not signed in cause only one request to the provider at a time.
 pub(crate) type ProviderCache = OnceCell<Mutex<Provider>>;
 
-pub(crate) fn redirect(visit: &Visit) -> Reply {
-    let next = if visit.parts.method.is_safe() { &visit.target } else { "" };
-    Reply::redirect(&url(&["sign-in"], &[("next", next)]))
+/// A form that was sent after its session has ended stays in the browser, so that nothing has to be typed again.
+pub(crate) fn redirect(visit: &Visit) -> Result<Reply> {
+    if let Some(why) = visit.ended.filter(|_| visit.is_post()) {
+        let message = format!(
+            "{why}. Nothing was changed. To try again, sign in in another tab, and reload this page"
+        );
+        return Err(Error::new(StatusCode::UNAUTHORIZED, "unauthenticated", message));
+    }
+    let next = if visit.is_post() { "" } else { &visit.target };
+    Ok(Reply::redirect(&url(&["sign-in"], &[("next", next)])))
 }
 
 pub(crate) async fn form(visit: &Visit, problem: Option<&str>) -> Result<Page> {
@@ -52,6 +59,7 @@ pub(crate) async fn form(visit: &Visit, problem: Option<&str>) -> Result<Page> {
         section.card.narrow {
             h1 { "Sign in" }
             @if let Some(problem) = &problem { p.notice.bad role="alert" { (prose(&sentence(problem))) } }
+            @else if let Some(why) = visit.ended { p #ended .notice { (sentence(why)) } }
             // Opening a link must not use it up, because chat programs fetch links to preview them.
             @if problem.is_none() && !visit.field("code").is_empty() {
                 @if let Some(invitation) = &invitation {
@@ -208,6 +216,8 @@ async fn holder_of(visit: &Visit, token: &str, is_new: bool) -> Result<Option<Vi
         let holder = Visit::with_token(&visit.connect, visit.parts.clone(), token, "").await?;
         if holder.is_signed_in() {
             return Ok(Some(holder));
+        } else if holder.who.is_suspended {
+            return Err(denied(SUSPENDED));
         }
         tokio::time::sleep(std::time::Duration::from_millis(50)).await;
     }

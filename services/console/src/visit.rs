@@ -18,6 +18,8 @@ pub(crate) type Result<T> = std::result::Result<T, Error>;
 /// The cookie that holds the caller's token.
 pub(crate) const COOKIE: &str = "rowen_console";
 
+pub(crate) const SUSPENDED: &str = "your account is suspended or closed; contact the operator";
+
 #[derive(Clone)]
 pub(crate) struct Visit {
     pub(crate) call: Call,
@@ -26,6 +28,8 @@ pub(crate) struct Visit {
     pub(crate) parts: Parts,
     /// The path and query of the page, such as `/console/jobs?state=queued`.
     pub(crate) target: String,
+    /// Why the browser's cookie no longer signs it in.
+    pub(crate) ended: Option<&'static str>,
     /// The fields of the form, or else the parameters of the query.
     fields: Vec<(String, String)>,
 }
@@ -110,15 +114,18 @@ impl Visit {
             cookies.flat_map(|all| all.split(';')).filter_map(|one| one.trim().split_once('='));
         let token = cookies.find(|(name, _)| *name == COOKIE).map(|(_, token)| token.to_owned());
         let target = parts.uri.path_and_query().map(ToString::to_string).unwrap_or_default();
+        let mut ended = None;
         if let Some(token) = token {
             let visit = Visit::with_token(connect, parts.clone(), &token, &target).await?;
             // Browsers share cookies between ports, so the token may be from another cluster on the same host.
             if visit.is_signed_in() {
                 return Ok(visit);
             }
+            ended = Some(if visit.who.is_suspended { SUSPENDED } else { "your session has ended" });
         }
         let call = Call::new(connect, &mut parts, &[]).await?;
-        Visit::identify(connect, call, parts, &target).await
+        let visit = Visit::identify(connect, call, parts, &target).await?;
+        Ok(Visit { ended: ended.filter(|_| !visit.is_signed_in()), ..visit })
     }
 
     pub(crate) async fn with_token(
@@ -143,7 +150,15 @@ impl Visit {
     async fn identify(connect: &Connect, call: Call, parts: Parts, target: &str) -> Result<Visit> {
         let who = call.access().who_am_i(v1::WhoAmIRequest {}).await?.into_inner();
         let fields = decode(target.split_once('?').map_or("", |(_, query)| query).as_bytes());
-        Ok(Visit { call, connect: connect.clone(), who, parts, target: target.to_owned(), fields })
+        Ok(Visit {
+            call,
+            connect: connect.clone(),
+            who,
+            parts,
+            target: target.to_owned(),
+            ended: None,
+            fields,
+        })
     }
 
     /// A form with a `once` field takes effect once, however often the browser sends it.

@@ -67,6 +67,11 @@ impl Error {
         self.status
     }
 
+    /// The stable code.
+    pub fn code(&self) -> &str {
+        &self.view.error.code
+    }
+
     /// The explanation for people.
     pub fn message(&self) -> &str {
         &self.view.error.message

@@ -364,7 +364,9 @@ fn authorize(
             let status = lacks(&principal, path, right);
             Err(Denied { who: principal.to_string(), what: path.into(), status })
         }
-        Err(_) if right == Ask => Ok(nobody()),
+        Err(why) if right == Ask => {
+            Ok(Principal { is_suspended: why == authentication::SUSPENDED, ..nobody() })
+        }
         Err(why) => {
             let (who, what) = (nobody().to_string(), format!("{path}: {why}"));
             Err(Denied { who, what, status: Status::unauthenticated(why) })

@@ -33,6 +33,10 @@ impl Rehearsal {
         answer
     }
 
+    pub(crate) fn state(&self) -> Cluster {
+        lock(&self.0).0.clone()
+    }
+
     /// The resulting state, and the commands that it has accepted.
     pub(crate) fn finish(&self) -> (Cluster, Vec<Command>) {
         let (state, accepted) = &mut *lock(&self.0);

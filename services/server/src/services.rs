@@ -26,6 +26,7 @@ mod node;
 mod pod;
 mod purchase;
 mod queue;
+mod queue_warnings;
 mod replace_secret;
 mod replica;
 mod session;

@@ -579,7 +579,7 @@ impl Words<'_> {
             Why::BuyerSuspended => say!("buyer_suspended", "an operator has suspended the buyer"),
             Why::NoCredit => say!(
                 "no_credit",
-                "the buyer has no credit left, or the GPUs are no longer for sale; the job is held until it is released"
+                "the buyer has too little credit, or the GPUs are no longer for sale; add credit, and release the job if it is held"
             ),
             Why::LeasesReturn { within_ms } => say!(
                 "leases_return",

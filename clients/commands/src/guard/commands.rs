@@ -1,10 +1,11 @@
 //! Classifies every subcommand as guarded or harmless. A test fails until a new subcommand is listed here.
 
-/// The commands that can stop running work or discard data in bulk. Each of their requests needs a variant of
+/// The commands that can stop running work, discard data in bulk, or have warnings to preview. Each of their requests needs a variant of
 /// `GuardedRequest`, and a command without requests must call `review_local`.
 pub(super) const GUARDED: &[&str] = &[
     "buyer close",
     "buyer correct",
+    "buyer resume",
     "buyer set",
     "buyer suspend",
     "calendar cancel",
@@ -38,13 +39,18 @@ pub(super) const GUARDED: &[&str] = &[
     "market open",
     "market set",
     "member remove",
+    "model alias",
     "model batch cancel",
     "model batch delete-file",
+    "model price",
+    "model ration",
+    "model reserve",
     "node drain",
     "node forget",
     "node repair",
     "power declare",
     "power set",
+    "price set",
     "queue remove",
     "queue set",
     "secret remove",
@@ -79,10 +85,10 @@ mod tests {
         // They add work. Any preemption follows the scheduling policy, and `rowen plan` shows it.
         "submit, job submit, run, exec, step, cp, port-forward, ssh-proxy, doctor",
         // They add something, or change a setting that stops no work and can be changed back.
-        "job hold, job release, node cordon, node undrain, node test, node trust, lease keys, model price, \
-         model ration, model reserve, key create, key set, key confirm, price set, buyer paid, \
+        "job hold, job release, node cordon, node undrain, node test, node trust, lease keys, \
+         key create, key set, key confirm, buyer paid, \
          cluster transfer-leader, token create, join-token create, secret set, login, logout, console, checkpoint, \
-         heartbeat, member invite, member rotate, member set, buyer privacy, buyer resume, model alias, \
+         heartbeat, member invite, member rotate, member set, buyer privacy, \
          cluster share-logs, tenant share-logs, team add-member, team remove-member, team use",
         // Its rolling restart lets running answers finish.
         "market replace-secret",

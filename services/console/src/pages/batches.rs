@@ -2,13 +2,14 @@
 
 use axum::{body::Body, response::IntoResponse as _};
 use maud::{Markup, html};
-use rowen_api::v1;
+use rowen_api::v1::{self, guarded_request::Kind};
 use rowen_rest::Download;
 use rowen_rest::Error;
 use serde_json::{Value, json};
 
 use crate::{
     draw::charts,
+    form::{Form, review},
     gateway,
     visit::{Page, Reply, Result, Visit, random_hex, url},
     widgets::{action, badge, money, number, prose, sentence, table, time},
@@ -62,7 +63,8 @@ fn row(visit: &Visit, batch: &v1::Batch) -> Markup {
     );
     html! {
         td { (batch.model) div.muted.small { (batch.id) } } td { (batch.tenant) }
-        td { (badge(&batch.status.replace('_', " "))) @if batch.status == "failed" { " " (batch.stop_reason().replace('_', " ")) } }
+        td { (badge(&batch.status.replace('_', " "))) @if batch.status == "failed" { " " (batch.stop_reason().replace('_', " ")) }
+            @if let Some(why) = &batch.wait_reason { div { "Waits: " (why.replace('_', " ")) } } }
         td.wide {
             (charts::bar(&progress, &[("training", batch.completed.into()), ("down", batch.failed.into())], batch.total.into(), None)) (progress)
             @if let Some(unix_ms) = batch.expected_unix_ms { div { "Expected by " (time(unix_ms)) } }
@@ -73,7 +75,7 @@ fn row(visit: &Visit, batch: &v1::Batch) -> Markup {
                 @if let Some(file) = file { button form="batch" formaction="/console/batches/file" name="file" value=(file) { (label) } }
             }
             @if batch.status == "in_progress" {
-                (action("Cancel", &["batches", &batch.id, "cancel"], Some("Cancel this batch? Its finished requests are billed.")))
+                (action("Cancel…", &["batches", &batch.id, "cancel"], None))
             }
         } } }
     }
@@ -127,13 +129,15 @@ pub(super) async fn download(visit: &Visit) -> Result<Reply> {
 }
 
 pub(super) async fn cancel(visit: &Visit, id: &str) -> Result<Reply> {
-    visit
-        .call
-        .models()
-        .cancel_batch(v1::CancelBatchRequest {
-            request: visit.call.request.clone(),
-            id: id.to_owned(),
-        })
-        .await?;
-    Ok(Reply::redirect("/console/batches"))
+    let form = Form::new("Cancel a batch", &["batches"], Vec::new())
+        .button("Cancel the batch")
+        .intro("Its finished requests are billed.");
+    let apply = async {
+        let request =
+            v1::CancelBatchRequest { request: visit.call.request.clone(), id: id.to_owned() };
+        review(visit, Kind::CancelBatch(request.clone()), Vec::new()).await?;
+        visit.call.models().cancel_batch(request).await?;
+        form.done(&[])
+    };
+    form.run(visit, Box::pin(apply)).await
 }

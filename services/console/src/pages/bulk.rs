@@ -1,6 +1,6 @@
 //! Cancels, requeues, holds or releases jobs. After a preview, only the jobs that it counted are changed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures::TryStreamExt as _;
 use maud::{Markup, html};
@@ -36,7 +36,12 @@ pub(super) async fn change(visit: &Visit) -> Result<Reply> {
         filter: None,
         change: Some(change),
     };
-    if !visit.field("preview").is_empty() {
+    let mut others = String::new();
+    if visit.field("preview").is_empty() {
+        others =
+            beyond(&request.ids, &form::dry_run(visit, Kind::ChangeJobs(request.clone())).await?);
+    }
+    if !form::is_confirmed(visit, !others.is_empty(), &form::fingerprint(&others)) {
         return Ok(preview(visit, verb, request).await?.into());
     }
     let parts = visit.call.jobs().change_jobs(request).await?.into_inner();
@@ -60,6 +65,18 @@ pub(super) async fn change(visit: &Visit) -> Result<Reply> {
         (back(visit))
     };
     Ok(Page::new(title, body).into())
+}
+
+/// The jobs that are affected, although they are not selected. The selected ones can start and end at any time, so a
+/// confirmation of their states would never be current.
+fn beyond(ids: &[String], result: &v1::DryRunResponse) -> String {
+    let selected = BTreeSet::from_iter(ids.iter().map(String::as_str));
+    let names = result.effects.iter().map(|effect| effect.name.as_str());
+    let is_selected = |name: &&str| {
+        selected.contains(name)
+            || name.split_once('_').is_some_and(|(array, _)| selected.contains(array))
+    };
+    Vec::from_iter(BTreeSet::from_iter(names.filter(|name| !is_selected(name)))).join(" ")
 }
 
 fn back(visit: &Visit) -> Markup {
@@ -119,21 +136,20 @@ async fn preview(visit: &Visit, verb: &str, mut request: v1::ChangeJobsRequest) 
     jobs.truncate(MAX_SELECTED as usize);
     request.ids = jobs.iter().map(v1::Job::label).collect();
     let ids = request.ids.join(" ");
-    let requests = vec![v1::GuardedRequest { kind: Some(Kind::ChangeJobs(request)) }];
-    let mut result =
-        visit.call.dry_runs().dry_run(v1::DryRunRequest { requests }).await?.into_inner();
+    let mut result = form::dry_run(visit, Kind::ChangeJobs(request.clone())).await?;
+    let confirmed = form::fingerprint(&beyond(&request.ids, &result));
     result.effects.sort_by_key(|effect| std::cmp::Reverse(effect.lost_gpu_ms));
     let effects: Vec<String> = result.effects.iter().map(|effect| effect.message.clone()).collect();
     let title = format!("{verb} {}?", rowen_views::jobs_of(jobs.iter().map(|job| &*job.person)));
     let body = html! {
         h1 { (title) }
         form.card.stack method="post" action="/console/jobs" {
-            (hidden("once", &visit.next_once(None)?)) (hidden("job", &ids))
+            (hidden("once", &visit.next_once(None)?)) (hidden("job", &ids)) (hidden("confirmed", &confirmed))
             @for name in ["action", "back"] { (hidden(name, visit.field(name))) }
             @if is_cut { p.notice.bad { "More jobs match. Repeat the action to change the rest." } }
             @if ["Hold", "Release"].contains(&verb) { p { "On hold now: " (jobs.iter().filter(|job| job.is_held()).count()) " of these." } }
             @if let Some(first) = result.rejections.first() {
-                p #rejected .notice.bad { (words::count(result.rejections.len() as u64, "job")) " will not change. " (sentence(&first.message)) }
+                p #rejected .notice.bad { (words::count(result.rejections.len() as u64, "job")) " will not change. " @if result.rejections.len() > 1 { "The reason for the first: " } (sentence(&first.message)) }
             }
             (form::list(&effects, rowen_views::impact(&result).as_deref()))
             div.actions { @if result.rejections.len() < jobs.len() { button.primary { "Confirm" } } (back(visit)) }

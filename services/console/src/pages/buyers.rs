@@ -2,6 +2,7 @@
 
 use maud::{Markup, html};
 use rowen_api::v1::{self, guarded_request::Kind};
+use rowen_rest::Error;
 use rowen_spec::requests::{AdjustmentRequest, BuyerRequest, PaymentMessage, PaymentRequest};
 use rowen_views::words;
 use tonic::Status;
@@ -9,7 +10,7 @@ use tonic::Status;
 use crate::{
     form::{Field, Form, review},
     visit::{Page, Reply, Result, Visit, url},
-    widgets::{action, card, copyable, facts, figure, link_button, money, number, time},
+    widgets::{action, badge, card, copyable, facts, figure, link_button, money, number, time},
 };
 
 pub(super) async fn fetch(visit: &Visit, name: &str) -> Result<v1::Buyer> {
@@ -26,13 +27,14 @@ pub(super) async fn show(visit: &Visit, name: &str) -> Result<Page> {
     );
     let body = html! {
         div.heading {
-            h1 { "Buyer " (name) }
+            h1 { "Buyer " (name) " " (badge(&buyer.status)) }
             div.actions {
                 a.button href=(url(&["invoice"], &[("buyer", name)])) { "Invoice" }
                 (link_button("Members", &["members", name]))
                 @if visit.may("operate") {
                     (link_button("Edit", &["buyers", name, "edit"])) (link_button("Payment or correction", &["buyers", name, "adjust"]))
-                    (action("Create an invitation", &["buyers", name, "invite"], None))
+                    @if buyer.status != "closed" { (link_button("Suspend, resume or close", &["buyers", name, "status"])) }
+                    @if buyer.status == "active" { (action("Create an invitation", &["buyers", name, "invite"], None)) }
                 }
             }
         }
@@ -136,6 +138,15 @@ pub(super) async fn adjust(visit: &Visit, name: &str) -> Result<Reply> {
             };
             // The dry runs have no ID, so a repeated request has the same effects, and needs no second confirmation.
             if visit.field("kind") == "correction" {
+                if let Some(name) =
+                    ["reference", "refunds"].into_iter().find(|name| !visit.field(name).is_empty())
+                {
+                    return Err(Error::invalid(
+                        name,
+                        "must be empty, because only a payment has references",
+                    )
+                    .into());
+                }
                 let correction = form.request::<AdjustmentRequest>(visit)?.message(name, None);
                 review(
                     visit,
@@ -145,7 +156,8 @@ pub(super) async fn adjust(visit: &Visit, name: &str) -> Result<Reply> {
                 .await?;
                 let request =
                     v1::AdjustRequest { request: visit.call.request.clone(), ..correction };
-                return form.done(&visit.call.market().adjust(request).await?.get_ref().warnings);
+                visit.call.market().adjust(request).await?;
+                return form.done(&[]);
             }
             let payment = form.request::<PaymentRequest>(visit)?;
             let request = match payment.clone().message(name, None)? {
@@ -161,6 +173,29 @@ pub(super) async fn adjust(visit: &Visit, name: &str) -> Result<Reply> {
         }),
     )
     .await
+}
+
+pub(super) async fn set_status(visit: &Visit, name: &str) -> Result<Reply> {
+    let status = Field::choice("Status", "status", &["active", "suspended", "closed"]);
+    let fields = vec![
+        status.editing(Some(fetch(visit, name).await?.status), ""),
+        Field::checkbox("End its leases too", "end-leases"),
+    ];
+    let form = Form::new(format!("Status of buyer {name}"), &["buyers", name], fields)
+        .intro("A suspension locks the buyer out until you make it active again. Closing always ends the leases, and cannot be undone.");
+    let apply = async {
+        let status = visit.field("status").to_owned();
+        let end_leases = status == "closed" || !visit.field("end-leases").is_empty();
+        if end_leases && status == "active" {
+            return Err(Error::invalid("end-leases", "needs the status suspended or closed").into());
+        }
+        let (request, tenant) = (visit.call.request.clone(), name.to_owned());
+        let request = v1::SetBuyerStatusRequest { request, tenant, status, end_leases };
+        review(visit, Kind::SetBuyerStatus(request.clone()), Vec::new()).await?;
+        visit.call.market().set_buyer_status(request).await?;
+        form.done(&[])
+    };
+    form.run(visit, Box::pin(apply)).await
 }
 
 pub(super) async fn invite(visit: &Visit, name: &str) -> Result<Reply> {

@@ -53,7 +53,7 @@ pub(super) async fn of_queues(visit: &Visit) -> Markup {
 pub(super) fn of_job(visit: &Visit, job: &JobView) -> Markup {
     let content = job.goodput.as_ref().map(|goodput| {
         let rows = goodput.interruptions.iter().rev().map(|one| html! {
-            td { (one.attempt) }
+            td { a href=(visit.url_with("attempt", &one.attempt.to_string())) aria-label={ "Log of attempt " (one.attempt) } { (one.attempt) } }
             td { (time(one.unix_ms)) }
             td { (one.reason.as_ref().unwrap_or(&one.cause)) " " @if let Some(node) = &one.node {
                 @if visit.may("read-cluster") { (node_link(node)) } @else { (node) }

@@ -9,7 +9,9 @@ use rowen_views::words;
 
 use crate::{
     visit::{Page, Reply, Result, Visit, url},
-    widgets::{badge, facts, hidden, money, months_until, more, now_ms, number, select, table},
+    widgets::{
+        badge, facts, hidden, money, months_until, more, now_ms, number, select, table, time,
+    },
 };
 
 const SHOWN: usize = 200;
@@ -48,6 +50,9 @@ pub(super) async fn show(visit: &Visit) -> Result<Page> {
         }
         td.number { (money(row.amount_micros)) }
     });
+    let payments = invoice.payments.iter().rev().take(SHOWN).map(|one| html! {
+        td { (time(one.unix_ms)) } td.wrap { (one.reason) } td.wrap { (one.reference) } td.number { (money(one.amount_micros)) }
+    });
     let body = html! {
         div.heading {
             h1 { "Invoice " (invoice.id) " " (badge(if invoice.is_final { "final" } else { "open" })) }
@@ -68,6 +73,7 @@ pub(super) async fn show(visit: &Visit) -> Result<Page> {
             ]))
             (table("Charges", &["Charge", "For", "Product", ">Quantity", ">Amount"], rows, "There are no charges in this month."))
             (more(SHOWN, invoice.rows.len(), "rowen invoice"))
+            @if !invoice.payments.is_empty() { (table("Payments", &["Paid", "Reason", "Reference", ">Amount"], payments, "")) }
             p.muted { "Amounts are rounded. The download lists the difference." }
             div.actions {
                 @for (format, label) in FORMATS {

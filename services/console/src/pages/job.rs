@@ -215,6 +215,10 @@ fn about(visit: &Visit, message: &v1::Job, job: &JobView) -> Markup {
                 ", " (tasks.queued) " waiting, " (tasks.completed) " completed, " (tasks.failed) " failed"
             } }),
             ("Time limit", html! { (job.time_limit_text()) }),
+            ("Restarts", html! { @if job.spec.restarts > 0 { "Up to " (job.spec.restarts) } }),
+            ("Grace period", html! { (job.spec.notice_ms.map(words::span).unwrap_or_default()) }),
+            ("After a failure", html! { (job.spec.failure_notice_ms.map(words::span).unwrap_or_default()) }),
+            ("On notice", html! { @if job.spec.checkpoint_on_notice == Some(true) { "Saves a checkpoint" } }),
             ("Attempt", html! { @if job.attempt > 1 { (job.attempt) } }),
             ("Submitted", time(job.submitted_unix_ms)),
             ("Started", at(job.running_unix_ms)),

@@ -49,7 +49,7 @@ fn common_fields(spec: &v1::JobSpec, has_queue: bool) -> Vec<Field> {
 
 fn settings(form: &Form, visit: &Visit) -> Result<v1::JobSettings> {
     Ok(v1::JobSettings {
-        name: changed(form, visit, "name", |name| Ok(name.replace([' ', '/'], "-")))?,
+        name: changed(form, visit, "name", |name| Ok(name.to_owned()))?,
         queue: some_text(&form.change(visit, "queue")),
         priority: changed(form, visit, "priority", whole)?,
         time_limit: changed(form, visit, "time_limit", rowen_spec::time_limit)?,

@@ -139,7 +139,7 @@ pub(super) async fn show(visit: &Visit) -> Result<Page> {
     let is_partial = jobs.len() > PAGE || !visit.field("before").is_empty();
     let active = if is_partial { count_active(visit).await? } else { 0 };
     let pods = of_pod(visit).await?;
-    let limits = super::limits::own(visit).await;
+    let (low_budgets, limits) = super::limits::own(visit).await;
     let may_change = visit.may("submit-jobs");
     let empty = html! {
         @if visit.target.contains('?') { "No job matches. " a href="/console/jobs" { "Clear the filters" } "." }
@@ -152,7 +152,7 @@ pub(super) async fn show(visit: &Visit) -> Result<Page> {
                 a.button href="/console/idle" { "Idle jobs" }
                 @if may_change { a.button.primary href="/console/submit" { "Submit a job" } }
             } }
-        (limits)
+        (low_budgets)
         form.fields role="search" autocomplete="off" action="/console/jobs" {
             (input("Name, ID or pod", "q", visit.field("q"), "train"))
             (select("State", "state", &visit.field("state").replace("canceled", "cancelled"), &STATES))
@@ -184,6 +184,7 @@ pub(super) async fn show(visit: &Visit) -> Result<Page> {
                 p { a.button href=(visit.url_with("before", &jobs[PAGE - 1].id.to_string())) { "Older jobs" } }
             }
         }
+        (limits)
     };
     Ok(Page::live("Jobs", body))
 }

@@ -68,6 +68,13 @@ pub(super) async fn section(visit: &Visit, curl: String) -> Result<Markup> {
     })
 }
 
+fn may_change(visit: &Visit, key: &v1::ApiKey) -> bool {
+    let is_own = key.member.is_empty() || key.member == visit.who.user;
+    visit.may("buy")
+        && key.state != "revoked"
+        && (is_own || visit.may("manage-members") || visit.may("operate"))
+}
+
 fn actions(visit: &Visit, key: &v1::ApiKey) -> Markup {
     let id = key.id.to_string();
     html! {
@@ -75,7 +82,7 @@ fn actions(visit: &Visit, key: &v1::ApiKey) -> Markup {
             @if visit.may("operate") { (action("Confirm", &["keys", &id, "confirm"], None)) }
             @else { span { "An operator must confirm this key after a restore." } }
         }
-        @if visit.may("buy") && key.state != "revoked" { (action("Revoke…", &["keys", &id, "revoke"], None)) }
+        @if may_change(visit, key) { (action("Revoke…", &["keys", &id, "revoke"], None)) }
     }
 }
 
@@ -128,7 +135,7 @@ pub(super) async fn show(visit: &Visit, id: &str) -> Result<Page> {
     let body = html! {
         div #state .heading data-live {
             h1 { "Key " (key.name) " " (badge(&key.state)) }
-            @if visit.may("buy") && key.state != "revoked" {
+            @if may_change(visit, &key) {
                 div.actions { (link_button("Edit", &["keys", id, "edit"])) (actions(visit, &key)) }
             }
         }
@@ -195,7 +202,10 @@ pub(super) async fn create(visit: &Visit) -> Result<Reply> {
         let request = form.request::<NewKeyRequest>(visit)?.message(visit.call.request.clone())?;
         let v1::CreatedKey { key, secret, warnings } = visit.call.models().create_key(request).await?.into_inner();
         let key = key.unwrap_or_default();
-        models.retain(|model| key.models.is_empty() || key.models.contains(&model.name));
+        models.retain_mut(|model| {
+            let name = key.models.iter().find(|name| **name == model.name || model.aliases.contains(name));
+            name.inspect(|name| model.name.clone_from(name)).is_some() || key.models.is_empty()
+        });
         let body = html! {
             h1 { "Key " (key.name) }
             section.card {

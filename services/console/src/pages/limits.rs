@@ -21,12 +21,20 @@ const HEADINGS: [&str; 7] = [
     ">Wasted GPU-hours",
 ];
 
-/// The visitor's own limits and those that all users share, with a warning for each low budget.
-pub(super) async fn own(visit: &Visit) -> Markup {
-    let all = list(visit, true).await;
+/// A warning for each low budget, and a card with the visitor's own limits and those that all users share.
+pub(super) async fn own(visit: &Visit) -> (Markup, Markup) {
+    let mut all = list(visit, true).await;
+    if !all.is_empty()
+        && let Ok(open) =
+            visit.call.jobs().describe_queues(v1::DescribeQueuesRequest::default()).await
+    {
+        all.retain(|one| {
+            one.team.is_some() || open.get_ref().queues.iter().any(|queue| queue.queue == one.queue)
+        });
+    }
     let warnings = all.iter().filter_map(LimitUsageView::warning);
-    let notices = html! { @for warning in warnings { p.notice { (prose(&sentence(&warning))) } } };
-    html! { @if !all.is_empty() { (card("limits", "Your limits", html! { (notices) (rows(&all)) })) } }
+    let notices = html! { div #low-budgets data-live { @for warning in warnings { p.notice { (prose(&sentence(&warning))) } } } };
+    (notices, html! { @if !all.is_empty() { (card("limits", "Your limits", rows(&all))) } })
 }
 
 /// The limits of all users. If there are many, those with the smallest share of a budget left are shown.
@@ -61,6 +69,9 @@ pub(super) fn rows(all: &[LimitUsageView]) -> Markup {
                 @let period = if budget.reset_ms.is_some() { format!("this {}", budget.period) } else { "in total".to_owned() };
                 @let left = format!("{} of {} {period}", gpu_hours_number(budget.left_gpu_ms), gpu_hours_number(budget.gpu_ms));
                 (charts::bar(&left, &[("training", budget.left_gpu_ms)], budget.gpu_ms, None)) (left)
+                @if let Some((used, reserved)) = budget.used_gpu_ms.zip(budget.reserved_gpu_ms) {
+                    div.muted.small { (gpu_hours_number(used)) " used, " (gpu_hours_number(reserved)) " reserved by time limits" }
+                }
             } @else { "No budget" } }
             td.number { (one.budget.as_ref().and_then(|budget| budget.wasted_gpu_ms).map_or("-".to_owned(), gpu_hours_number)) }
         }

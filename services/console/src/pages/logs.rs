@@ -23,20 +23,34 @@ const SEARCH_LIMIT: Duration = Duration::from_secs(20);
 
 /// The worker that the page names, or else the worker that failed first, or else the first worker.
 pub(crate) fn shown_rank(visit: &Visit, job: &v1::Job) -> Result<u32> {
-    let blamed = job.why.iter().flat_map(|why| &why.fields).find_map(|field| match field.value {
-        Some(v1::reason_field::Value::Number(rank))
-            if field.name == "rank" && job.replicas.is_empty() =>
-        {
-            rank.try_into().ok()
-        }
-        _ => None,
-    });
+    let rank_in = |why: &v1::Reason| {
+        why.fields.iter().find_map(|field| match field.value {
+            Some(v1::reason_field::Value::Number(rank))
+                if field.name == "rank" && job.replicas.is_empty() =>
+            {
+                rank.try_into().ok()
+            }
+            _ => None,
+        })
+    };
+    let blamed = job.why.as_ref().and_then(rank_in);
     let failed = job
         .tasks
         .iter()
         .find(|task| job.state() == v1::JobState::Failed && task.exit_code == job.exit_code);
-    let first_failure =
-        blamed.or(failed.map(|task| task.rank)).filter(|_| visit.field("attempt").is_empty());
+    let first_failure = match visit.count("attempt")? {
+        None => blamed.or(failed.map(|task| task.rank)),
+        Some(attempt) => {
+            let ends =
+                JobView::new(job).goodput.map(|goodput| goodput.interruptions).unwrap_or_default();
+            let end_ms =
+                |attempt| ends.iter().find(|end| end.attempt == attempt).map(|end| end.unix_ms);
+            let during = end_ms(attempt.saturating_sub(1)).map_or(0, |ms| ms + 1)
+                ..=end_ms(attempt).unwrap_or(0);
+            let events = job.events.iter().rev().filter(|event| during.contains(&event.at_ms));
+            events.filter_map(|event| event.why.as_ref()).find_map(rank_in)
+        }
+    };
     // A batch job has a log only on its first worker.
     let is_gang = job.spec.as_ref().is_some_and(|spec| ["", "gang"].contains(&&*spec.kind));
     Ok(visit.count("rank")?.or(first_failure.filter(|_| is_gang)).unwrap_or(0))
@@ -46,6 +60,7 @@ pub(super) fn panes(visit: &Visit, job: &JobView, rank: u32) -> Markup {
     html! {
         section.card {
             (heading(visit, job, rank))
+            p.muted { "The panes start with the last 500 lines." }
             p #log-note .muted role="status" {}
             pre #log .log tabindex="0" role="log" aria-live="off" aria-label="Standard output" data-empty="No output yet." {}
             pre #errors .log tabindex="0" role="log" aria-live="off" aria-label="Standard error" {}

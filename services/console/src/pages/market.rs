@@ -183,10 +183,11 @@ pub(super) fn owed_note(buyers: &[v1::Buyer]) -> Markup {
 fn buyer_table(buyers: &[v1::Buyer], charges: &v1::Earnings) -> Markup {
     let rows = buyers.iter().take(SHOWN).map(|buyer| {
         html! {
-            td { a href=(url(&["buyers", &buyer.tenant], &[])) { (buyer.tenant) } }
+            td { a href=(url(&["buyers", &buyer.tenant], &[])) { (buyer.tenant) } @if buyer.status != "active" { " " (badge(&buyer.status)) } }
             td.number { (money(charges.buyer_micros.get(&buyer.tenant).copied().unwrap_or(0))) }
             td.number { (money(buyer.owed_micros)) }
             td.number { (money(buyer.credit_micros)) }
+            td.number { (money(buyer.left_micros)) }
             td { a href=(url(&["invoice"], &[("buyer", &buyer.tenant)])) { "This month" } }
         }
     });
@@ -195,6 +196,7 @@ fn buyer_table(buyers: &[v1::Buyer], charges: &v1::Earnings) -> Markup {
         ">This month, until now",
         ">Owed, with future lease time",
         ">Credit limit",
+        ">Left to spend",
         "Invoice",
     ];
     html! {

@@ -13,8 +13,13 @@ use crate::{
 };
 
 pub(super) async fn catalog(visit: &Visit) -> Result<(Vec<v1::HostedModel>, v1::Traffic)> {
-    let models =
+    let mut models =
         visit.call.models().list_models(v1::ListModelsRequest {}).await?.into_inner().models;
+    // A price for an alias has no effect, so it is no model of its own.
+    let aliases = Vec::from_iter(
+        models.iter().filter(|model| model.price.is_some()).flat_map(|model| model.aliases.clone()),
+    );
+    models.retain(|model| !aliases.contains(&model.name) || !model.fillers.is_empty());
     let traffic = visit.call.console().get_traffic(v1::GetTrafficRequest::default()).await?;
     Ok((models, traffic.into_inner()))
 }
@@ -41,9 +46,13 @@ pub(super) fn curl(
 /// The name is a parameter, because it can contain slashes.
 pub(super) async fn show(visit: &Visit) -> Result<Page> {
     let ((mut models, traffic), name) = (catalog(visit).await?, visit.field("name"));
-    models.retain(|model| model.name == name);
+    let is_listed = models.iter().any(|model| model.name == name);
+    models.retain(|model| {
+        if is_listed { model.name == name } else { model.aliases.iter().any(|alias| alias == name) }
+    });
     let model =
         models.first().ok_or_else(|| Status::not_found(format!("there is no model {name}")))?;
+    let name = model.name.as_str();
     let body = html! {
         div #state .heading data-live {
             h1 { "Model " (name) " " (badge(&model.state)) }
@@ -75,6 +84,7 @@ fn about(visit: &Visit, model: &v1::HostedModel) -> Markup {
         ),
         ("Requests per minute and buyer", count(ration.requests_per_minute)),
         ("Tokens per minute and buyer", count(ration.tokens_per_minute)),
+        ("Aliases", html! { (model.aliases.join(", ")) }),
         ("Sites", html! { (model.sites.join(", ")) }),
         ("Ready instances", count(model.ready_instances.map(u64::from))),
         (

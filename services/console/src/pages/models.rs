@@ -18,6 +18,7 @@ pub(super) async fn show(visit: &Visit) -> Result<Page> {
         div.heading {
             h1 { "Models" }
             div.actions {
+                @if visit.may("operate") { (link_button("Set an alias", &["models", "alias"])) }
                 @if visit.may("read-market") { (link_button("Batches", &["batches"])) }
                 @if visit.may("buy") { (link_button("Requests", &["requests"])) a.button.primary href="/console/playground" { "Playground" } }
             }
@@ -56,7 +57,7 @@ fn hosted(visit: &Visit, models: &[v1::HostedModel], traffic: &v1::Traffic) -> M
             traffic.models.iter().find(|one| one.model == model.name).cloned().unwrap_or_default();
         let requests: u64 = seen.requests.iter().sum();
         html! {
-            td { a href=(url(&["model"], &[("name", &model.name)])) { (model.name) } }
+            td { a href=(url(&["model"], &[("name", &model.name)])) { (model.name) } @if !model.aliases.is_empty() { div.muted.small { "Also " (model.aliases.join(", ")) } } }
             td { (badge(&model.state)) }
             td { @if let Some(price) = &model.price { (words::money(price.input_micros)) " in, " (words::money(price.output_micros)) " out" } }
             @if has_traffic {
@@ -108,5 +109,6 @@ fn fillers(all: &[v1::Filler]) -> Markup {
     };
     let headings = ["Filler", "State", "Instances", ">Wanted", "Rollout", ">Preemptions", "Note"];
     let empty = html! { "No filler uses the idle GPUs. Deploy one with " code { "rowen filler deploy FILE" } "." };
-    html! { (table("Fillers", &headings, all.iter().take(SHOWN).map(row), empty)) (more(SHOWN, all.len(), "rowen filler list")) }
+    html! { (table("Fillers", &headings, all.iter().take(SHOWN).map(row), empty)) (more(SHOWN, all.len(), "rowen filler list"))
+    @if !all.is_empty() { p.muted { "Warm instances can stay ready beyond the wanted number, until other work needs their GPUs." } } }
 }

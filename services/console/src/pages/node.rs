@@ -1,13 +1,14 @@
 //! One node, and the changes to its duty.
 
 use maud::{Markup, html};
-use rowen_api::v1;
+use rowen_api::v1::{self, guarded_request::Kind};
 use rowen_views::words;
 use tonic::Status;
 
 use super::fleet::by_use;
 use crate::{
     draw::{charts, fabric},
+    form::{Field, Form, review},
     visit::{Page, Reply, Result, Visit, url},
     widgets::{
         action, badge, card, event_text, facts, input, job_link, more, owner_link, parts, prose,
@@ -173,8 +174,7 @@ pub(super) async fn preview_drain(visit: &Visit, name: &str) -> Result<Page> {
                 @if effect.open { " The simulation reached its limit, so more workloads may be affected." }
             }
             form.fields method="post" action=(url(&["nodes", name, "drain"], &[])) {
-                (input("Reason", "reason", "", "Replace a cable"))
-                button.danger { "Drain the node" }
+                @if visit.may("operate") { (input("Reason", "reason", "", "Replace a cable")) button.danger { "Drain the node" } }
                 a.button href=(url(&["nodes", name], &[])) { "Back" }
             }
         }
@@ -188,11 +188,23 @@ pub(super) async fn change(visit: &Visit, node: &str, duty: &str) -> Result<Repl
     let mut nodes = visit.call.nodes();
     match duty {
         "cordon" => drop(nodes.cordon_node(v1::CordonNodeRequest { request, name, reason }).await?),
-        "drain" => drop(nodes.drain_node(v1::DrainNodeRequest { request, name, reason }).await?),
+        "drain" => return drain(visit, v1::DrainNodeRequest { request, name, reason }).await,
         "test" => drop(nodes.test_node(v1::TestNodeRequest { request, name }).await?),
         "trust" => drop(nodes.trust_node(v1::TrustNodeRequest { request, name }).await?),
         "undrain" => drop(nodes.undrain_node(v1::UndrainNodeRequest { request, name }).await?),
         _ => return Err(Status::not_found("a node has no such action").into()),
     }
     Ok(Reply::redirect(&url(&["nodes", node], &[])))
+}
+
+async fn drain(visit: &Visit, request: v1::DrainNodeRequest) -> Result<Reply> {
+    let fields = vec![Field::line("Reason", "reason", "Replace a cable")];
+    let form = Form::new(format!("Drain {}", request.name), &["nodes", &request.name], fields)
+        .button("Drain the node");
+    let apply = async {
+        review(visit, Kind::DrainNode(request.clone()), Vec::new()).await?;
+        visit.call.nodes().drain_node(request).await?;
+        form.done(&[])
+    };
+    form.run(visit, Box::pin(apply)).await
 }

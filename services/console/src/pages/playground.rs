@@ -26,8 +26,8 @@ fn page(
 ) -> Page {
     models.retain(|model| model.price.is_some());
     models.sort_by_key(|model| model.state != "ready");
-    let options: Vec<(&str, &str)> =
-        models.iter().map(|model| (&*model.name, &*model.name)).collect();
+    let names = models.iter().flat_map(|model| std::iter::once(&model.name).chain(&model.aliases));
+    let options: Vec<(&str, &str)> = names.map(|name| (&**name, &**name)).collect();
     let body = html! {
         div.heading {
             h1 { "Playground" }

@@ -1,16 +1,16 @@
 //! The price book, and the forms that add prices to it.
 
 use maud::html;
-use rowen_api::v1;
+use rowen_api::v1::{self, guarded_request::Kind};
 use rowen_spec::duration_text;
 use rowen_spec::requests::{PriceRequest, TokenPriceRequest};
 use rowen_views::words;
 
 use super::quote::kind;
 use crate::{
-    form::{Field, Form, confirm},
+    form::{Field, Form, review},
     visit::{Page, Reply, Result, Visit, url},
-    widgets::{badge, card, link_button, more, table, time},
+    widgets::{badge, card, link_button, more, now_ms, table, time},
 };
 
 const SHOWN: usize = 100;
@@ -33,7 +33,7 @@ pub(super) async fn list(visit: &Visit) -> Result<Page> {
     });
     let models = book.token_prices.iter().take(SHOWN).map(|price| html! {
         td { (price.model) @if price.is_withdrawn { " " (badge("withdrawn")) } }
-        @for micros in [price.input_micros, price.cached_micros, price.output_micros] { td.number { (words::money(micros)) } }
+        @for micros in [price.input_micros, price.cached_micros, price.output_micros] { td.number { @if !price.is_withdrawn { (words::money(micros)) } } }
         td.number { (percent(price.flex_discount_basis_points)) }
         td { (from(&price.state, price.from_unix_ms)) } (change(model_form_url(&price.model, Some(price))))
     });
@@ -113,11 +113,9 @@ pub(super) fn model_form_url(model: &str, price: Option<&v1::TokenPrice>) -> Str
     )
 }
 
-fn starting(visit: &Visit) -> String {
-    format!(
-        "starting {}",
-        Some(visit.field("from")).filter(|from| !from.is_empty()).unwrap_or("now")
-    )
+/// A time in the past means now. A later one stays as it was typed, because `+7d` moves between two previews.
+fn starting(visit: &Visit, unix_ms: u64) -> String {
+    format!("starting {}", if unix_ms > now_ms() { visit.field("from") } else { "now" })
 }
 
 pub(super) async fn of_gpus(visit: &Visit) -> Result<Reply> {
@@ -142,11 +140,11 @@ pub(super) async fn of_gpus(visit: &Visit) -> Result<Reply> {
             let price = request.price.clone().unwrap_or_default();
             let product = format!("{} ({})", price.gpu_model, kind(&price.kind, price.notice_ms));
             let mut effects = vec![match price.gpu_hour_micros {
-                0 => format!("stop selling {product}, {}", starting(visit)),
+                0 => format!("stop selling {product}, {}", starting(visit, price.from_unix_ms)),
                 micros => format!(
                     "sell {product} for {} per GPU-hour, {}",
                     words::money(micros),
-                    starting(visit)
+                    starting(visit, price.from_unix_ms)
                 ),
             }];
             let (hours, discounts) = (visit.field("hours"), visit.field("discount"));
@@ -165,8 +163,9 @@ pub(super) async fn of_gpus(visit: &Visit) -> Result<Reply> {
                 });
             }
             effects.extend(request.void_quotes.then(|| "invalidate its earlier quotes".to_owned()));
-            confirm(visit, effects)?;
-            form.done(&visit.call.market().set_price(request).await?.get_ref().warnings)
+            review(visit, Kind::SetPrice(request.clone()), effects).await?;
+            visit.call.market().set_price(request).await?;
+            form.done(&[])
         }),
     )
     .await
@@ -190,11 +189,13 @@ pub(super) async fn of_model(visit: &Visit) -> Result<Reply> {
         let request = rowen_spec::requests::from_form::<TokenPriceRequest>(&|name| if is_used(name) { form.change(visit, name) } else { String::new() });
         let price = request?.price(visit.field("model"))?;
         let [input, cached, output] = [price.input_micros, price.cached_micros, price.output_micros].map(words::money);
-        confirm(visit, vec![match price.is_withdrawn {
-            true => format!("reject all requests for {}, {}", price.model, starting(visit)),
-            false => format!("bill all keys {input} per million input, {cached} per million cached and {output} per million output tokens of {}, less {} for batch and flex, {}", price.model, percent(price.flex_discount_basis_points), starting(visit)),
-        }])?;
+        let effects = vec![match price.is_withdrawn {
+            true => format!("reject all requests for {}, {}", price.model, starting(visit, price.from_unix_ms)),
+            false => format!("bill all keys {input} per million input, {cached} per million cached and {output} per million output tokens of {}, less {} for batch and flex, {}", price.model, percent(price.flex_discount_basis_points), starting(visit, price.from_unix_ms)),
+        }];
         let request = v1::SetTokenPriceRequest { request: visit.call.request.clone(), price: Some(price) };
-        form.done(&visit.call.models().set_token_price(request).await?.get_ref().warnings)
+        review(visit, Kind::SetTokenPrice(request.clone()), effects).await?;
+        visit.call.models().set_token_price(request).await?;
+        form.done(&[])
     })).await
 }

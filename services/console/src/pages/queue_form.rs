@@ -9,7 +9,7 @@ use rowen_views::{QueueLimitsView, QueueView, some};
 use tonic::Status;
 
 use crate::{
-    form::{Field, Form, review},
+    form::{Field, Form, review, review_with},
     visit::{Reply, Result, Visit},
 };
 
@@ -94,6 +94,12 @@ fn fields(queue: &v1::Queue) -> Vec<Field> {
         ),
     ];
     all.extend(limit_fields(&own.limits));
+    let users = Field::lines(
+        "Other limits for single users, one on each line",
+        "for-user",
+        "Such as ann:gpus=4,budget=500/month",
+    );
+    all.push(users.editing(Some(own.limits.user_limits.join("\n")), "nobody:default"));
     all
 }
 
@@ -148,53 +154,21 @@ async fn run(visit: &Visit, form: Form, all: &[v1::Queue], edited: Option<&str>)
                 )
                 .into());
             }
-            let spec = form
-                .request::<QueueRequest>(visit)?
-                .apply(name, old.spec.clone().unwrap_or_default());
-            let mut effects = later_effects(&old, &spec);
-            effects.extend(all.is_empty().then(|| {
-                "require every job to use a queue that exists, including `default`".to_owned()
-            }));
-            let request =
-                v1::SetQueueRequest { request: visit.call.request.clone(), spec: Some(spec) };
-            review(visit, Kind::SetQueue(request.clone()), effects).await?;
-            form.done(&visit.call.queues().set_queue(request).await?.into_inner().warnings)
+            let (settings, mut spec) =
+                (form.request::<QueueRequest>(visit)?, old.spec.unwrap_or_default());
+            // The field lists all users, so those that it omits lose their limits.
+            if !form.change(visit, "for-user").is_empty() {
+                spec.limits.iter_mut().for_each(|limits| limits.users.clear());
+            }
+            let warnings = settings.warnings().into_iter().map(str::to_owned).collect();
+            let spec = Some(settings.apply(name, spec));
+            let request = v1::SetQueueRequest { request: visit.call.request.clone(), spec };
+            review_with(visit, Kind::SetQueue(request.clone()), Vec::new(), warnings).await?;
+            visit.call.queues().set_queue(request).await?;
+            form.done(&[])
         }),
     )
     .await
-}
-
-/// The effects that a dry run does not show, because nothing stops immediately.
-fn later_effects(old: &v1::Queue, new: &v1::QueueSpec) -> Vec<String> {
-    let limits = |spec: &v1::QueueSpec| {
-        (
-            spec.quota.clone().unwrap_or_default(),
-            spec.policy.as_ref().map_or(0, |policy| policy.idle_stop_ms),
-        )
-    };
-    let ((old_quota, old_stop_ms), (quota, stop_ms)) =
-        (old.spec.as_ref().map(limits).unwrap_or_default(), limits(new));
-    let mut effects = Vec::new();
-    if let Some(limit) = quota
-        .limit_gpus
-        .filter(|limit| *limit < old.used_gpus && Some(*limit) != old_quota.limit_gpus)
-    {
-        effects.push(format!(
-            "start no job in the queue until it uses fewer than {limit} GPUs; running jobs continue"
-        ));
-    }
-    if quota.guarantee_gpus < old.used_gpus.min(old_quota.guarantee_gpus) {
-        effects.push(
-            "let other queues preempt the running jobs that exceed the new guarantee".to_owned(),
-        );
-    }
-    if stop_ms > 0 && stop_ms != old_stop_ms {
-        effects.push(format!(
-            "cancel jobs whose GPUs are all idle for {}, including running jobs",
-            duration_text(stop_ms)
-        ));
-    }
-    effects
 }
 
 pub(super) async fn remove(visit: &Visit, name: &str) -> Result<Reply> {

@@ -9,7 +9,7 @@ use serde_json::Value;
 use crate::{
     gateway,
     visit::{Page, Reply, Result, Visit},
-    widgets::{badge, input, now_ms, prose, sentence, table},
+    widgets::{badge, exact_time, input, now_ms, prose, sentence, table},
 };
 
 pub(super) async fn show(visit: &Visit) -> Result<Reply> {
@@ -30,7 +30,7 @@ pub(super) async fn show(visit: &Visit) -> Result<Reply> {
                 (input("Request ID", "id", visit.field("id"), "All, or an x-request-id"))
                 (input("Month, in UTC", "month", &month(visit), "YYYY-MM"))
             }
-            div.actions { button.primary { "Show" } button name="action" value="export" { "Download the month" } }
+            div.actions { button.primary { "Show" } button formaction="/console/requests" name="action" value="export" { "Download the month" } }
         }
         @if let Ok(receipts) = &found { (receipts) }
     };
@@ -75,10 +75,18 @@ async fn list(visit: &Visit) -> Result<Markup> {
     };
     let found = gateway::json(gateway::call(visit, &path, None).await?).await?;
     let receipts = found["data"].as_array().map_or(std::slice::from_ref(&found), Vec::as_slice);
+    let keys = visit
+        .call
+        .models()
+        .list_keys(rowen_api::v1::ListKeysRequest { all: true, ..Default::default() })
+        .await;
+    let keys = keys.map(|keys| keys.into_inner().keys).unwrap_or_default();
     let row = |receipt: &Value| {
+        let key = keys.iter().find(|key| receipt["key"] == key.id);
+        let key = key.map_or(receipt["key"].to_string(), |key| key.name.clone());
         let text = |name: &str| receipt[name].as_str().unwrap_or_default();
         html! {
-            td { (text("time")) div.muted.small { (text("id")) } } td { (text("model")) } td { (receipt["key"].to_string()) }
+            td { @match rowen_spec::moment(text("time")) { Ok(at) => (exact_time(at.unix_ms)), Err(_) => (text("time")) } div.muted.small { (text("id")) } } td { (text("model")) } td { (key) }
             td { (badge(&text("outcome").replace('_', " "))) }
             @for count in ["input_tokens", "cached_tokens", "output_tokens", "latency_ms"] { td.number { (receipt[count].to_string()) } }
             td.number { "$" (text("cost")) }

@@ -121,7 +121,7 @@ fn file(visit: &Visit) -> Result<String> {
         return Ok(text("file").trim_start_matches('\n').to_owned());
     }
     let mut job = json!({
-        "name": rowen_spec::label(&visit.field("name").replace([' ', '/'], "-")),
+        "name": Some(visit.field("name")).filter(|name| !name.is_empty()).unwrap_or("job"),
         "command": text("command"),
         "workers": visit.count("workers")?.unwrap_or(1),
         "resources": { "gpus": visit.count("gpus")?.unwrap_or(1) },
@@ -140,7 +140,13 @@ pub(super) fn variables(text: &str) -> Result<BTreeMap<String, String>> {
     let pair = |line: &str| {
         let (name, value) = line
             .split_once('=')
-            .ok_or_else(|| Error::invalid("env", "each line must be NAME=VALUE"))?;
+            .filter(|(name, _)| !name.trim().contains(char::is_whitespace))
+            .ok_or_else(|| {
+                Error::invalid(
+                    "env",
+                    "each line must be NAME=VALUE, without `export` or a space in the name",
+                )
+            })?;
         Ok((name.trim().to_owned(), value.to_owned()))
     };
     text.lines().filter(|line| !line.trim().is_empty()).map(pair).collect()

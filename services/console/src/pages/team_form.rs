@@ -68,11 +68,10 @@ async fn run(visit: &Visit, form: Form, name: &str, old: Option<v1::Team>) -> Re
             );
         }
         let settings = form.request::<TeamRequest>(visit)?;
-        let mut warnings = Vec::from_iter(settings.warnings().into_iter().map(str::to_owned));
         let request = settings.message(name, old, visit.call.request.clone());
         review(visit, Kind::SetTeam(request.clone()), Vec::new()).await?;
-        warnings.extend(visit.call.teams().set_team(request).await?.into_inner().warnings);
-        form.done(&warnings)
+        visit.call.teams().set_team(request).await?;
+        form.done(&[])
     };
     form.run(visit, Box::pin(apply)).await
 }

@@ -82,6 +82,7 @@ fn content(visit: &Visit, ReportView { rows, total }: &ReportView) -> Markup {
         td.wide { (charts::bar(&words::gpu_hours(row.gpu_ms), &[("training", row.gpu_ms)], most, None)) (hours(row.gpu_ms)) }
         td.number { (productive(row)) }
         td.number { (hours(row.sums.lost_gpu_ms)) }
+        td.number { (hours(row.sums.waiting_gpu_ms)) }
         td.number { (number(row.started_jobs)) }
         td.number { (row.mean_wait_ms.map(words::span).unwrap_or_default()) }
     });
@@ -91,6 +92,7 @@ fn content(visit: &Visit, ReportView { rows, total }: &ReportView) -> Markup {
         "GPU-hours",
         ">Productive",
         ">Lost GPU-hours",
+        ">Waiting to restart",
         ">Jobs started",
         ">Mean wait",
     ];
@@ -98,14 +100,14 @@ fn content(visit: &Visit, ReportView { rows, total }: &ReportView) -> Markup {
         (facts(&[("GPU-hours", figure(hours(total.gpu_ms))), ("Productive", figure(productive(total))), ("Jobs started", figure(number(total.started_jobs)))]))
         (table("Usage", &headings, shown, "No job has used GPUs in this period."))
         p.muted {
-            "This is the GPU time of jobs, by month in UTC. Leases and model requests are on invoices."
+            "This is the GPU time of jobs, by month in UTC. The productive share also counts the GPU-hours of waiting to restart. Leases and model requests are on invoices."
             @if rows.len() > SHOWN { " The table shows " (SHOWN) " of " (number(rows.len() as u64)) " rows. The totals and the download include all." }
         }
     }
 }
 
 pub(super) async fn download(visit: &Visit) -> Result<Reply> {
-    let header = "month tenant user queue gpu_hours productive_gpu_hours lost_gpu_hours started_jobs mean_wait_seconds team";
+    let header = "month tenant user queue gpu_hours productive_gpu_hours lost_gpu_hours started_jobs mean_wait_seconds team waiting_gpu_hours";
     let cells = |row: ReportRowView| {
         let names = [row.month, row.tenant, row.user, row.queue]
             .map(|name| rowen_text::harmless(name.unwrap_or_default()));
@@ -119,6 +121,7 @@ pub(super) async fn download(visit: &Visit) -> Result<Reply> {
                 row.started_jobs.to_string(),
                 wait,
                 rowen_text::harmless(row.team.unwrap_or_default()),
+                words::hours(row.sums.waiting_gpu_ms),
             ],
         ]
         .concat()

@@ -159,9 +159,12 @@ async fn record_correction(call: Call, (): (), Json(body): Json<AdjustmentReques
 /// Creates an invitation for a buyer.
 pub async fn invite(call: &Call, tenant: &str) -> Result<InvitationView> {
     let buyers = call.market().list_buyers(v1::ListBuyersRequest {}).await?.into_inner().buyers;
-    if !buyers.iter().any(|buyer| buyer.tenant == tenant) {
+    let buyer = buyers.iter().find(|buyer| buyer.tenant == tenant);
+    let buyer = buyer
+        .ok_or_else(|| Status::not_found(format!("there is no buyer {tenant}; create it first")))?;
+    if ["suspended", "closed"].contains(&&*buyer.status) {
         return Err(
-            Status::not_found(format!("there is no buyer {tenant}; create it first")).into()
+            Status::failed_precondition(format!("buyer {tenant} is {}", buyer.status)).into()
         );
     }
     let code = format!("{}{}", rowen_api::INVITATION_PREFIX, hex::encode(random()?));

@@ -30,7 +30,7 @@ use crate::{
     },
 };
 
-const SUSPENDED: &str = "the account is suspended or closed; contact the operator";
+pub(super) const SUSPENDED: &str = "the account is suspended or closed; contact the operator";
 
 const OPERATOR: &[Right] = &[
     Join,

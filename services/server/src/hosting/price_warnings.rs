@@ -1,12 +1,12 @@
-//! Warns about token prices and reserved throughput that are valid, but probably not intended. It rejects nothing.
+//! Warns about prices, aliases and reserved throughput that are valid, but probably not intended. It rejects nothing.
 
 use rowen_state::commerce::hosting::TeamModels;
 use rowen_state::{
     Cluster,
-    commerce::market::{TokenPrice, TokenRates},
+    commerce::market::{Price, TokenPrice, TokenRates},
     scheduler::fillers::Filler,
 };
-use rowen_views::words::{dollars, money};
+use rowen_views::words::{dollars, money, span};
 
 /// A lower price per million tokens is more likely a price per token, of a model that costs less than $1,000 per million.
 const LEAST_PLAUSIBLE_MICROS: u64 = 1_000;
@@ -88,14 +88,57 @@ pub(crate) fn about_hidden(view: &Cluster, name: &str) -> Option<String> {
     Some(format!("{name} is an alias, so its requests ignore this setting; set it for {model}"))
 }
 
+/// The prices of the same GPUs that a new one does not replace, because they have another grace period.
+pub(crate) fn about_others(view: &Cluster, new: &Price) -> Vec<String> {
+    let current = view.commerce().market().prices_at(view.now_ms());
+    let of_product = |old: &&Price| {
+        (&old.model, old.kind, &old.site, old.hours) == (&new.model, new.kind, &new.site, new.hours)
+    };
+    let same = Vec::from_iter(current.into_iter().filter(of_product));
+    if new.micros == 0 || same.iter().any(|old| old.notice_ms == new.notice_ms) {
+        return Vec::new();
+    }
+    let describe = |old: &Price| {
+        let (amount, notice) = (money(old.micros), span(old.notice_ms));
+        format!("the price of {amount} with {notice} notice stays on sale; to end it, set it to 0")
+    };
+    same.into_iter().filter(|old| old.micros > 0).map(describe).collect()
+}
+
+/// The keys that can call `name` only while it stands for its present model. `None` removes the alias.
+fn stranded_keys(view: &Cluster, name: &str, model: Option<&str>) -> Option<String> {
+    const SHOWN: usize = 20;
+    let old = TeamModels::resolve(view, name);
+    let keys = view.commerce().keys().values().filter(|key| {
+        let is_stranded = match model {
+            Some(model) => key.allows(name, old) && !key.allows(name, model),
+            None => old != name && key.models.iter().any(|own| own == name),
+        };
+        is_stranded && key.revoked_ms.is_none()
+    });
+    let keys = Vec::from_iter(keys.map(|key| format!("{} (ID {})", key.name, key.id.0)));
+    let more = if keys.len() > SHOWN {
+        format!(" and {} more", keys.len() - SHOWN)
+    } else {
+        String::new()
+    };
+    let shown = keys[..keys.len().min(SHOWN)].join(", ");
+    let text = format!(
+        "these keys are limited to certain models, and can no longer call {name}: {shown}{more}"
+    );
+    (!keys.is_empty()).then_some(text)
+}
+
 /// What the buyers who use a name lose if it becomes an alias of `model`.
 pub(crate) fn about_alias(view: &Cluster, name: &str, model: Option<&str>) -> Vec<String> {
     let (market, now_ms) = (view.commerce().market(), view.now_ms());
     let old = TeamModels::resolve(view, name);
-    let Some(model) = model.filter(|model| *model != old) else { return Vec::new() };
+    let keys = stranded_keys(view, name, model);
+    let Some(model) = model.filter(|model| *model != old) else { return Vec::from_iter(keys) };
     let mut served = view.fillers().values().filter_map(|filler| filler.serve());
     let rates = |model| market.token_price(model, now_ms).map(|price| price.rates);
     let all = [
+        keys,
         (!served.any(|serve| serve.model == model)).then(|| format!("no filler serves {model}")),
         rates(old)
             .is_some_and(|old| Some(old) != rates(model))

@@ -197,6 +197,8 @@ pub(crate) struct Principal {
     pub(crate) rights: &'static [Right],
     pub(crate) scope: Scope,
     pub(crate) proof: Proof,
+    /// Whether the caller is nobody because its buyer's account is suspended or closed.
+    pub(crate) is_suspended: bool,
     /// Set during a dry run: this principal's commands go there instead of into the log.
     pub(crate) rehearsal: Option<Rehearsal>,
 }
@@ -214,6 +216,7 @@ impl Principal {
             rights: &[],
             scope: Scope::All,
             proof: Proof::None,
+            is_suspended: false,
             rehearsal: None,
         }
     }

@@ -51,6 +51,7 @@ impl v1::access_service_server::AccessService for AccessApi {
             expires_unix_ms: principal.expires_ms(&view).unwrap_or(0),
             teams: teams.map(|team| team.spec.name.clone()).collect(),
             member: member.unwrap_or_default(),
+            is_suspended: principal.is_suspended,
             from: principal.from.map(|from| from.to_string()).unwrap_or_default(),
             tenant: principal.tenant().unwrap_or_default().to_owned(),
             rights: principal.rights.iter().map(|right| right.as_str().to_owned()).collect(),

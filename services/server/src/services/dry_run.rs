@@ -71,7 +71,7 @@ impl v1::dryrun_service_server::DryRunService for DryRunApi {
         let rehearsal = Rehearsal::new(before.clone());
         let actor = Principal { rehearsal: Some(rehearsal.clone()), ..caller.clone() };
         let changes_queue = requests.iter().any(|one| matches!(one.kind, Some(Kind::SetQueue(_))));
-        let rejections = self.rehearse_all(&actor, requests).await?;
+        let mut result = self.rehearse_all(&actor, requests).await?;
         let agents = leading.sessions.certificates();
         let compare = move |basis: Basis<'_>| {
             let (after, commands) = rehearsal.finish();
@@ -82,12 +82,13 @@ impl v1::dryrun_service_server::DryRunService for DryRunApi {
                 let seen = job::tenant::Seen { view: &before, principal: &actor };
                 effects.extend(job::idle::endangered(&seen, &after, &leading));
             }
-            effects
+            (effects, effects::later::warnings(&before, &commands))
         };
-        let mut effects = planned(server, &caller, (&view, Cost::Long), compare).await?;
+        let (mut effects, later) = planned(server, &caller, (&view, Cost::Long), compare).await?;
         let omitted = effects.len().saturating_sub(MAX_LISTED) as u64;
         effects.truncate(MAX_LISTED);
-        Ok(Response::new(v1::DryRunResponse { effects, omitted, rejections }))
+        result.warnings.extend(later);
+        Ok(Response::new(v1::DryRunResponse { effects, omitted, ..result }))
     }
 }
 
@@ -106,22 +107,22 @@ impl DryRunApi {
         }
         let rehearsal = Rehearsal::new(view.clone());
         let actor = Principal { rehearsal: Some(rehearsal.clone()), ..caller.clone() };
-        let rejections = self.rehearse_all(&actor, requests).await?;
+        let result = self.rehearse_all(&actor, requests).await?;
         let (_, commands) = rehearsal.finish();
         let effects = effects::list(&actor, view, view, &commands);
-        Ok(v1::DryRunResponse { effects, omitted: 0, rejections })
+        Ok(v1::DryRunResponse { effects, ..result })
     }
 
-    /// Calls the handlers of all requests, and returns their rejections.
+    /// Calls the handlers of all requests, and returns their rejections and warnings.
     async fn rehearse_all(
         &self,
         actor: &Principal,
         requests: Vec<v1::GuardedRequest>,
-    ) -> Result<Vec<v1::DryRunRejection>, Status> {
-        let mut rejections = Vec::new();
+    ) -> Result<v1::DryRunResponse, Status> {
+        let (mut rejections, mut warnings) = (Vec::new(), Vec::new());
         for request in requests {
             match self.rehearse(actor, sent("kind", request.kind)?, &mut rejections).await {
-                Ok(()) => {}
+                Ok(new) => warnings.extend(new),
                 Err(status) if status.code() == Code::Unavailable => return Err(status),
                 Err(status) => rejections.push(v1::DryRunRejection {
                     code: status.code().into(),
@@ -131,24 +132,26 @@ impl DryRunApi {
                 }),
             }
             rejections.truncate(MAX_LISTED);
+            warnings.truncate(MAX_LISTED);
         }
-        Ok(rejections)
+        Ok(v1::DryRunResponse { rejections, warnings, ..Default::default() })
     }
 
-    /// Calls the handler of one request. A request for many jobs adds its failed results to `rejections`.
+    /// Calls the handler of one request, and returns its warnings. A request for many jobs adds its failed results to `rejections`.
     async fn rehearse(
         &self,
         actor: &Principal,
         request: Kind,
         rejections: &mut Vec<v1::DryRunRejection>,
-    ) -> Result<(), Status> {
+    ) -> Result<Vec<String>, Status> {
         macro_rules! handlers {
-            ($($api:path, $module:ident::$service:ident { $($rpc:ident $method:ident,)* })*) => {
+            ($($api:path, $module:ident::$service:ident { $($rpc:ident $method:ident $($warnings:ident)?,)* })*) => {
                 match request {
                     $($(Kind::$rpc(message) => {
                         let rpc = (stringify!($service), stringify!($rpc));
-                        let (api, request) = ($api(self.0.clone()), self.authorize(actor, rpc, message)?);
-                        return v1::$module::$service::$method(&api, request).boxed().await.map(drop);
+                        let (api, request) = ($api(self.0.clone()), authorize(actor, rpc, message)?);
+                        let _response = v1::$module::$service::$method(&api, request).boxed().await?.into_inner();
+                        return Ok([$(_response.$warnings,)? Vec::new()].concat());
                     })*)*
                     Kind::ChangeJobs(message) => message,
                 }
@@ -175,16 +178,16 @@ impl DryRunApi {
                 SetHealth set_health,
             }
             queue::QueueApi, queue_service_server::QueueService {
-                SetQueue set_queue,
+                SetQueue set_queue warnings,
                 RemoveQueue remove_queue,
             }
             teams::TeamsApi, teams_service_server::TeamsService {
-                SetTeam set_team,
-                RemoveTeam remove_team,
+                SetTeam set_team warnings,
+                RemoveTeam remove_team warnings,
             }
             filler::FillerApi, filler_service_server::FillerService {
-                DeployFiller deploy_filler,
-                ChangeFiller change_filler,
+                DeployFiller deploy_filler warnings,
+                ChangeFiller change_filler warnings,
                 DrainFiller drain_filler,
                 RemoveFiller remove_filler,
             }
@@ -196,15 +199,21 @@ impl DryRunApi {
             }
             market::MarketApi, market_service_server::MarketService {
                 EndLease end_lease,
-                SetBuyer set_buyer,
-                SetBuyerStatus set_buyer_status,
-                Adjust adjust,
-                RecordPayment record_payment,
-                SetRules set_rules,
+                SetBuyer set_buyer warnings,
+                SetBuyerStatus set_buyer_status warnings,
+                Adjust adjust warnings,
+                RecordPayment record_payment warnings,
+                SetPrice set_price warnings,
+                SetRules set_rules warnings,
             }
             model::ModelApi, model_service_server::ModelService {
                 RevokeKey revoke_key,
-                CancelBatch cancel_batch, DeleteStoredFile delete_stored_file,
+                CancelBatch cancel_batch,
+                DeleteStoredFile delete_stored_file,
+                SetTokenPrice set_token_price warnings,
+                SetAlias set_alias warnings,
+                RationModel ration_model warnings,
+                ReserveThroughput reserve_throughput warnings,
             }
             cluster::ClusterApi, cluster_service_server::ClusterService {
                 RemoveReplica remove_replica,
@@ -218,13 +227,13 @@ impl DryRunApi {
                 RemoveSecret remove_secret,
             }
             members::MemberApi, team_service_server::TeamService {
-                RemoveMember remove_member,
+                RemoveMember remove_member warnings,
             }
             join::JoinApi, join_service_server::JoinService {
                 RevokeJoinToken revoke_join_token,
             }
         };
-        let request = self.authorize(actor, ("JobService", "ChangeJobs"), bulk)?;
+        let request = authorize(actor, ("JobService", "ChangeJobs"), bulk)?;
         let mut pages = job::JobApi(self.0.clone()).change_jobs(request).await?.into_inner();
         while let Some(page) = pages.next().await {
             let failed = page?.results.into_iter().filter(|result| result.code != 0);
@@ -237,24 +246,20 @@ impl DryRunApi {
                 },
             ));
         }
-        Ok(())
+        Ok(Vec::new())
     }
+}
 
-    /// Applies the rule of the request's own RPC.
-    fn authorize<T>(
-        &self,
-        actor: &Principal,
-        (service, method): (&str, &str),
-        message: T,
-    ) -> Result<Request<T>, Status> {
-        let path = format!("/rowen.v1.{service}/{method}");
-        auth::check(actor, &path).inspect_err(|_| {
-            self.0.audit.denied(actor.to_string(), format!("dry run of {path}"))
-        })?;
-        let mut request = Request::new(message);
-        request.extensions_mut().insert(actor.clone());
-        Ok(request)
-    }
+/// Applies the rule of the request's own RPC. A denial is not audited, because nothing was attempted.
+fn authorize<T>(
+    actor: &Principal,
+    (service, method): (&str, &str),
+    message: T,
+) -> Result<Request<T>, Status> {
+    auth::check(actor, &format!("/rowen.v1.{service}/{method}"))?;
+    let mut request = Request::new(message);
+    request.extensions_mut().insert(actor.clone());
+    Ok(request)
 }
 
 /// The state after the leader has lost the nodes whose connected `agents` use a newly revoked certificate.

@@ -13,7 +13,10 @@ use rowen_state::{
 };
 use tonic::{Request, Response, Status};
 
-use super::shared::{invalid, sent};
+use super::{
+    queue_warnings,
+    shared::{changed, invalid, sent},
+};
 use crate::{
     convert,
     goodput::report::report,
@@ -67,12 +70,16 @@ impl v1::queue_service_server::QueueService for QueueApi {
         let namesakes = namesakes
             .map(|name| format!("the member {name} is a user; for the team, write team:{name}"));
         let mut warnings: Vec<String> = unknown.chain(namesakes).collect();
+        warnings.extend(queue_warnings::about(
+            &view,
+            view.queue_named(&spec.name).map(|old| &old.spec),
+            &spec,
+        ));
         let has_guarantee = spec.quotas().any(|(_, quota)| quota.guarantee_gpus > 0);
         drop(view);
         let done = self.0.log.propose(&principal, id, Command::SetQueue(spec)).await?;
-        if has_guarantee && principal.rehearsal.is_none() {
-            self.0.log.caught_up(done.index).await?;
-            warnings.extend(guarantees::excess(&self.0.log.view()));
+        if has_guarantee {
+            warnings.extend(guarantees::excess(&*changed(&self.0, &principal, done.index).await?));
         }
         Ok(Response::new(v1::SetQueueResponse { index: done.index, warnings }))
     }

@@ -61,3 +61,16 @@ pub(super) fn sent<T>(field: &str, given: Option<T>) -> Result<T, Status> {
 pub(super) fn invalid(error: FieldError) -> Status {
     field_error(Code::InvalidArgument, &error.field, error.wrong)
 }
+
+/// A state that has the change which `principal` has made at `index`, also in a dry run.
+pub(super) async fn changed(
+    server: &Server,
+    principal: &Principal,
+    index: u64,
+) -> Result<Arc<rowen_state::Cluster>, Status> {
+    if let Some(rehearsal) = &principal.rehearsal {
+        return Ok(Arc::new(rehearsal.state()));
+    }
+    server.log.caught_up(index).await?;
+    Ok(server.log.view())
+}

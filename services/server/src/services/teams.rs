@@ -57,12 +57,15 @@ impl v1::teams_service_server::TeamsService for TeamsApi {
             (settings.account.name.clone(), settings.guarantee_gpus.unwrap_or(0));
         let was_open = view.queue_named(&name).is_some_and(|queue| queue.spec.members.is_empty());
         let mut warnings = settings_warnings(&view, &settings);
+        let old = Teams::of(&view).named(&name).map(|old| &old.spec);
+        warnings.extend(super::queue_warnings::about(&view, old, &settings.account));
         let mut answer = self.change(&principal, id, TeamCommand::Set(settings.into())).await?;
         if guarantee_gpus > 0 {
             warnings.extend(was_open.then(|| {
                 format!("the existing queue {name} now accepts only the jobs of this team, and is removed with the team")
             }));
-            warnings.extend(guarantees::excess(&self.0.log.view()));
+            let after = super::shared::changed(&self.0, &principal, answer.get_ref().index).await?;
+            warnings.extend(guarantees::excess(&after));
         }
         answer.get_mut().warnings.extend(warnings);
         Ok(answer)
@@ -228,7 +231,7 @@ fn settings_warnings(view: &Cluster, new: &TeamSettings) -> Vec<String> {
     let gone =
         Vec::from_iter(old.into_iter().flat_map(|old| old.members.keys()).filter(is_gone).cloned());
     let gone = (!gone.is_empty()).then(|| {
-        format!("the new members replace the old ones, so this removed {}; to add members, use `rowen team add-member`", gone.join(", "))
+        format!("the new members replace the old ones, so this removes {}; to add members, use `rowen team add-member`", gone.join(", "))
     });
     let own = [name.as_str()].into_iter().chain(teams.names_above(new.account.parent.as_deref()));
     let own = BTreeSet::from_iter(own.map(|name| Member::Team(name).text()));

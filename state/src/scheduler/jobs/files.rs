@@ -33,7 +33,7 @@ impl RunOptions {
     }
 
     /// The secrets of all variables and cached files.
-    pub(crate) fn secret_ids(&self) -> impl Iterator<Item = SecretId> {
+    pub fn secret_ids(&self) -> impl Iterator<Item = SecretId> {
         let tokens = self.cache.iter().filter_map(|file| self.token_of(file));
         self.secrets.ids().map(|(_, id)| id).chain(tokens)
     }

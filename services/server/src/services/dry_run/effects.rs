@@ -3,7 +3,9 @@
 //! Stopped work is found by comparing the states, so it is complete whichever rule caused it. Removals of named
 //! objects, and effects outside the state, follow from the accepted commands.
 
+mod dependents;
 mod item;
+pub(super) mod later;
 mod market;
 mod power;
 
@@ -64,6 +66,8 @@ pub(super) fn list(
     let stopped: BTreeSet<String> = stopped.map(|one| one.name.clone()).collect();
     let of_commands = commands.iter().filter_map(|command| of_command(&seen, after, command));
     let of_commands = of_commands.filter(|one| one.kind != "job" || !stopped.contains(&one.name));
+    let of_commands = of_commands
+        .chain(commands.iter().flat_map(|command| dependents::of(&seen, after, command)));
     // A confirmation shows only the first effects.
     own_access(caller, before, after).into_iter().chain(of_commands).chain(of_state).collect()
 }

@@ -68,6 +68,10 @@ fn original(server: &Server, seen: &Seen<'_>, id: &str) -> Result<(JobSpec, bool
     }
     let mut spec = job.template().map_err(|refusal| refusal_status(&refusal, seen.words()))?;
     *spec.control.any_dependency = false;
+    let spec_gpus = spec.gpus();
+    // The copy gets the default for its own queue and size.
+    let by_default = *seen.view.policies(&spec.queue).without_accounts().checkpoint_on_notice_gpus;
+    spec.control.checkpoint_on_notice.take_if(|saves| *saves && spec_gpus <= u64::from(by_default));
     spec.run.slurm.remove("SLURM_JOB_DEPENDENCY");
     Ok((spec, job.lacks_inputs()))
 }
