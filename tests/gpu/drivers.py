@@ -19,7 +19,10 @@ class Smi:
 
     def gpus(self):
         """The UUID, the model and the MiB of each GPU."""
-        return sorted((uuid, name, int(mib)) for uuid, name, mib in self.query("gpu", "uuid,name,memory.total"))
+        rows = self.query("gpu", "uuid,name,memory.total")
+        if not all(mib.isdigit() for _, _, mib in rows):
+            raise SystemExit("error: these checks need GPUs that report their own memory")
+        return sorted((uuid, name, int(mib)) for uuid, name, mib in rows)
 
     def pids(self):
         return {int(pid) for [pid] in self.query("compute-apps", "pid")}

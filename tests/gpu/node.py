@@ -24,12 +24,13 @@ def expect(condition, message):
         raise Failed(message)
 
 
-def ordinary_user():
-    """An account other than root that can start this Python, or else the caller's."""
+def ordinary_user(module):
+    """An account other than root that can import the module, or else the caller's."""
     people = [user for user in pwd.getpwall() if user.pw_uid >= 1000 and os.geteuid() == 0]
     for user in sorted(people, key=lambda user: user.pw_uid)[:1]:
+        ids = {"user": user.pw_uid, "group": user.pw_gid, "extra_groups": [], "env": os.environ | {"HOME": user.pw_dir}}
         try:
-            subprocess.run([sys.executable, "-c", "import json"], user=user.pw_uid, cwd="/", check=True, capture_output=True)
+            subprocess.run([sys.executable, "-c", f"import {module}"], cwd="/", check=True, capture_output=True, **ids)
             return user
         except (OSError, subprocess.CalledProcessError):
             pass
@@ -39,7 +40,7 @@ def ordinary_user():
 class Node:
     def __init__(self, directory, driver, deadline):
         self.directory, self.driver, self.deadline = directory, driver, deadline
-        self.user, self.gpus, self.processes = ordinary_user(), driver.gpus(), {}
+        self.user, self.gpus, self.processes = ordinary_user("torch" if driver.is_real else "json"), driver.gpus(), {}
         self.binary = shutil.copy(os.environ["ROWEN"], directory / "rowen")
         self.work = [sys.executable, shutil.copy(Path(__file__).with_name("work.py"), directory)]
         with socket.create_server(("127.0.0.1", 0)) as free:

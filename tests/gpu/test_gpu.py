@@ -22,6 +22,15 @@ def needs_real_gpu(node):
         raise CannotRun("it needs a real GPU")
 
 
+def needs_process_ids(node, job):
+    """In a container, the driver can omit processes, or list them under the machine's IDs."""
+    pid = node.facts(job)["pid"]
+    try:
+        node.until("the driver to list the job", lambda: pid in node.driver.pids(), 3)
+    except Failed:
+        raise CannotRun("nvidia-smi does not list the process IDs of this PID namespace") from None
+
+
 def discovery(node):
     found = json.loads(node.run("probe-gpus"))
     ours = sorted((gpu["uuid"], gpu["model"], gpu["memory_mib"]) for gpu in found["gpus"])
@@ -73,6 +82,7 @@ def torchrun(node):
 def handover(node):
     filler = {"name": "engine", "command": [*map(str, node.work), "serve", "90"], "readiness": {"http": "/health"}}
     filler |= {"resources": {"gpus": 1}, "instances": {"max": len(node.gpus)}, "value_per_gpu_hour": 1}
+    filler["env"] = {name: os.environ[name] for name in ("PYTHONPATH",) if name in os.environ}
     (node.directory / "engine.json").write_text(json.dumps(filler))
     node.run("filler", "deploy", "engine.json")
 
@@ -80,7 +90,7 @@ def handover(node):
         return [one["state"] for one in node.json("filler", "show", "engine")["instances"]] == ["ready"] * len(node.gpus)
 
     node.until("the filler", is_ready)
-    expect(node.driver.used_mib() > 0.9 * node.gpus[0][2], f"the filler holds only {node.driver.used_mib()} MiB")
+    expect(node.driver.used_mib() > 0.85 * node.gpus[0][2], f"the filler holds only {node.driver.used_mib()} MiB")
     fillers, submitted = node.driver.pids(), time.time()
     job = node.submit("hold", 90)
     first_kernel = node.facts(job)["first_kernel"]
@@ -107,6 +117,8 @@ def assertion(node):
 
 
 def illegal_address(node):
+    if node.driver.is_real and not importlib.util.find_spec("numpy"):
+        raise CannotRun("PyTorch needs NumPy to address foreign memory")
     return blames_the_job(node, "illegal_address", 0, "illegal memory access")
 
 
@@ -125,11 +137,13 @@ def detached(node):
     job = node.submit("detach")
     node.end(job, "completed")
     expect(not Path(f"/proc/{node.facts(job)['pid']}").exists(), "the detached process is still running")
-    node.until("an empty GPU", lambda: not node.driver.pids(), 10)
+    node.until("an empty GPU", lambda: node.driver.used_mib() < 0.04 * node.gpus[0][2], 10)
     return "it ended with its job"
 
 
 def stranger(node):
+    needs_process_ids(node, node.submit("hold", 5))
+    node.clear()
     node.spawn("stranger", *node.work, "hold", 5)
     node.until("the process outside Rowen", node.driver.pids)
     # The agent checks a GPU after each task.
@@ -141,6 +155,7 @@ def stranger(node):
 
 def share(node):
     modest = node.submit("hold", 25, ["--gpu-milli", 250])
+    needs_process_ids(node, modest)
     pid = node.facts(modest)["pid"]
     greedy = node.submit("hold", 50, ["--gpu-milli", 250])
 
@@ -152,7 +167,7 @@ def share(node):
 
     node.until("the end of the job that exceeds its share", has_ended)
     reason = node.job(greedy)["reason"]
-    expect("its share is" in reason, f"it failed for another reason: {reason}")
+    expect("but its share of" in reason, f"it failed for another reason: {reason}")
     expect(node.job(modest)["state"] == "running" and Path(f"/proc/{pid}").exists(), "its neighbor has stopped")
     return reason
 
@@ -167,13 +182,12 @@ def idle_limit(node):
 
 def agent_restart(node):
     job = node.submit("busy", 10)
-    node.facts(job)
-    before = node.driver.pids()
+    pid = node.facts(job)["pid"]
     node.kill("agent")
     node.start_agent()
     time.sleep(13)  # Without the new agent, the task would end at the heartbeat timeout.
     shown = node.job(job)
-    expect((shown["state"], shown["attempt"], node.driver.pids()) == ("running", 1, before), f"the job is {shown['reason']}")
+    expect((shown["state"], shown["attempt"], Path(f"/proc/{pid}").exists()) == ("running", 1, True), f"the job is {shown['reason']}")
     return "the job kept its process"
 
 

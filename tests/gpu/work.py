@@ -82,7 +82,8 @@ class StandIn:
 
 
 def say(**facts):
-    print("FACTS", json.dumps({"pid": os.getpid(), "time": time.time(), **facts}), flush=True)
+    # One write keeps the lines of several ranks apart.
+    os.write(1, f"FACTS {json.dumps({'pid': os.getpid(), **facts})}\n".encode())
 
 
 def serve(gpu):

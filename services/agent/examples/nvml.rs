@@ -336,7 +336,7 @@ unsafe extern "C" fn nvmlDeviceGetUnrepairableMemoryFlag_v1(
     to: *mut c_uint,
 ) -> c_uint {
     let flag = gpu(device).map(|gpu| gpu.is_unrepairable.into());
-    unsafe { if *to == 0x100_0008 { put(to.add(1), flag) } else { WRONG_VERSION } }
+    unsafe { put(to, flag) }
 }
 
 #[unsafe(no_mangle)]

@@ -85,10 +85,16 @@ async fn serve(
     let is_busy = shell.core.tasks().values().any(Task::lives);
     let test = NvmlTest { exe: &shim, dir: &shell.dir.path, is_busy };
     shell.gpus.isolator.choose_method(&shell.tasks.cgroups.folders, test).await;
-    let simulated =
-        simulate.is_some().then(|| (shell.dir.path.clone(), shell.gpus.by_driver().to_vec()));
+    let simulated = simulate.is_some().then(|| shell.gpus.by_driver().to_vec());
     let gpus = shell.gpus.discovered.clone();
-    let watch = discover::watch(shim, simulated, xids, gpus, events.clone(), shell.monitor.clone());
+    let watch = discover::watch(
+        (shim, shell.dir.path.clone()),
+        simulated,
+        xids,
+        gpus,
+        events.clone(),
+        shell.monitor.clone(),
+    );
     if let Some(links) = shell.config.links.clone() {
         links.watch(&shell.dir.path, shell.dir.boot_id.clone(), events.clone())?;
     }

@@ -364,7 +364,15 @@ impl Shim {
 
     fn failure_of(&self, exit: &Exit) -> Outcome {
         if !self.children.lacked_memory() {
-            let message = exit.message(self.spec.processes.len());
+            let mut message = exit.message(self.spec.processes.len());
+            // A stop also forbids new processes.
+            if self.end.is_none() && self.children.lacked_processes() {
+                let separator = if message.is_empty() { "" } else { "; " };
+                message += &format!(
+                    "{separator}it reached its limit of {} processes and threads",
+                    self.spec.max_processes
+                );
+            }
             return Outcome { code: exit.code, message, cause: exit.cause() };
         }
         let message = match self.spec.memory_mib {

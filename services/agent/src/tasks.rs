@@ -417,8 +417,9 @@ impl Tasks {
     /// Stops the tasks that keep exceeding their shares.
     pub(crate) fn enforce_shares(&mut self, sample: crate::events::ShareSample, now: u64) {
         let processes = |key: &TaskKey| {
-            let of_steps = |task: &v1::DesiredTask| task.steps.iter().map(|step| step.tasks).sum();
-            self.wanted.get(key).map_or(1, |task| wire::processes(task).max(of_steps(task)).max(1))
+            let of_steps =
+                |task: &v1::DesiredTask| task.steps.iter().map(|step| step.tasks).sum::<u32>();
+            self.wanted.get(key).map_or(1, |task| wire::processes(task) + of_steps(task))
         };
         for (key, exceeded_share) in self.shares.judge(sample, processes, now) {
             tracing::warn!(?key, exceeded_share, "stopping a task");

@@ -95,7 +95,8 @@ async fn a_job_that_forks_without_end_fails_alone() {
     let other = leader.phase(TaskPhase::Exited).await;
     assert_eq!((other.allocation, other.exit_code), (2, 0));
     fs::write(agent.task("j1-a1-r0").join("go"), "").unwrap();
-    assert_eq!(leader.phase(TaskPhase::Exited).await.exit_code, 3);
+    let end = leader.phase(TaskPhase::Exited).await;
+    assert!(end.exit_code == 3 && end.message.contains("processes and threads"), "{end:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

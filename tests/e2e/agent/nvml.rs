@@ -191,6 +191,38 @@ fn an_unavailable_gpu_and_a_new_recovery_action_are_reported_at_once() {
 }
 
 #[test]
+fn a_flood_of_harmless_xids_does_not_delay_a_fatal_one() {
+    let folder = TempDir::new().unwrap();
+    let xids = [vec![[0, 13]; 200], vec![[0, 79]]].concat();
+    let answers = json!({ "gpus": [gpu(1, json!({ "fields": {} }))], "xids": xids });
+    let mut child = probe(&folder, &answers, &["watch"]).stdout(Stdio::piped()).spawn().unwrap();
+    let line = BufReader::new(child.stdout.take().unwrap()).lines().nth(1).unwrap().unwrap();
+    child.kill().unwrap();
+    child.wait().unwrap();
+    assert!(line.contains("XID 79"), "{line}");
+}
+
+#[test]
+fn a_fault_that_needs_a_reset_outlasts_the_agent_but_not_the_boot() {
+    let folder = TempDir::new().unwrap();
+    let file = folder.path().join("xid-faults");
+    let first_line = |xids: Value| {
+        let answers = json!({ "gpus": [gpu(1, json!({ "fields": {} }))], "xids": xids });
+        let mut command = probe(&folder, &answers, &["watch"]);
+        let mut child =
+            command.env("ROWEN_XID_FAULTS", &file).stdout(Stdio::piped()).spawn().unwrap();
+        let line = BufReader::new(child.stdout.take().unwrap()).lines().next().unwrap().unwrap();
+        child.kill().unwrap();
+        child.wait().unwrap();
+        line
+    };
+    assert!(first_line(json!([[0, 119]])).contains("XID 119"));
+    assert!(first_line(json!([])).contains("XID 119"));
+    fs::write(&file, fs::read_to_string(&file).unwrap().replacen('"', "\"earlier-", 1)).unwrap();
+    assert!(!first_line(json!([])).contains("XID 119"));
+}
+
+#[test]
 fn the_xid_catalog_can_be_utf16() {
     let folder = TempDir::new().unwrap();
     let file = folder.path().join("xids");

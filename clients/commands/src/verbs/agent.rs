@@ -112,7 +112,7 @@ pub(crate) struct AgentArgs {
     container_runtime: Option<String>,
     /// TCP ports that tasks receive, for example 20000-21999 [default: from 20000 up to the ephemeral ports]
     ///
-    /// These are MASTER_PORT, ROWEN_PORT and the SSH ports of leases. A node with eight GPUs needs about 1,400.
+    /// These are MASTER_PORT, ROWEN_PORT and the SSH ports of leases. A node needs 1,089, and 32 more per GPU.
     #[arg(long, value_name = "FIRST-LAST", env = "ROWEN_AGENT_TASK_PORTS", value_parser = port_range)]
     task_ports: Option<(u16, u16)>,
     /// Do not run tasks in cgroups.

@@ -4,7 +4,6 @@
 
 use nvml_wrapper::{
     Device, Nvml,
-    bitmasks::event::EventTypes,
     error::{NvmlError, nvml_sym, nvml_try},
     event::EventSet,
 };
@@ -20,18 +19,21 @@ const ACTION_CHANGED: u64 = 154;
 pub(super) struct Events<'n>(&'n Nvml, EventSet<'n>);
 
 impl<'n> Events<'n> {
-    /// Subscribes to the events that each GPU supports. A GPU without any is only polled.
+    /// Subscribes to the events that each GPU supports. A GPU for which that fails is only polled.
     pub(super) fn of(nvml: &'n Nvml, devices: Vec<Device<'n>>) -> Result<Self, NvmlError> {
         let get = nvml_sym(nvml.lib().nvmlDeviceGetSupportedEventTypes.as_ref())?;
-        let mut set = nvml.create_event_set()?;
+        let register = nvml_sym(nvml.lib().nvmlDeviceRegisterEvents.as_ref())?;
+        let set = nvml.create_event_set()?;
         for device in devices {
             let mut supported = 0;
-            // SAFETY: The handle is valid while `device` exists.
-            let is_known = unsafe { get(device.handle(), &mut supported) } == 0;
-            let wanted = supported & (XID | UNAVAILABLE | NEW_ACTION);
-            if is_known && wanted != 0 {
-                let registered = device.register_events(EventTypes::from_bits_retain(wanted), set);
-                set = registered.map_err(|error| error.error)?;
+            // SAFETY: The handles are valid while `device` and `set` exist.
+            unsafe {
+                get(device.handle(), &mut supported);
+                register(
+                    device.handle(),
+                    supported & (XID | UNAVAILABLE | NEW_ACTION),
+                    set.handle(),
+                );
             }
         }
         Ok(Events(nvml, set))

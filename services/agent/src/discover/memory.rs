@@ -30,16 +30,16 @@ fn exceeds_sram_threshold(device: &Device<'_>) -> bool {
 }
 
 fn is_unrepairable(device: &Device<'_>) -> bool {
-    /// The version and the flag.
+    /// In nvml.h, the structure has only the flag. In NVIDIA's Python bindings, a version precedes it.
     type Status = [u32; 2];
     type Get = unsafe extern "C" fn(nvmlDevice_t, *mut Status) -> u32;
-    // SAFETY: The library stays loaded while `device` exists, and the function has this type in nvidia-ml-py 13.620.
+    // SAFETY: The library stays loaded while `device` exists, and the buffer suffices for both layouts.
     unsafe {
         let library =
             libc::dlopen(c"libnvidia-ml.so.1".as_ptr(), libc::RTLD_LAZY | libc::RTLD_NOLOAD);
         let symbol = libc::dlsym(library, c"nvmlDeviceGetUnrepairableMemoryFlag_v1".as_ptr());
         let get = std::mem::transmute::<*mut libc::c_void, Option<Get>>(symbol);
         let mut status = [version_1::<Status>(), 0];
-        get.is_some_and(|get| get(device.handle(), &mut status) == 0) && status[1] != 0
+        get.is_some_and(|get| get(device.handle(), &mut status) == 0) && status.contains(&1)
     }
 }

@@ -215,13 +215,22 @@ fn forward(nvml: &Nvml, news: &mpsc::SyncSender<News>) -> Result<(), NvmlError> 
             }
             event => event?,
         };
-        if news.send(Ok(event)).is_err() {
+        // Each message causes a poll, so a crashing program's flood of XIDs must not delay a fatal one.
+        let mut batch = vec![event];
+        for queued in iter::from_fn(|| events.wait(0).ok()).take(MAX_BATCH) {
+            if !batch.contains(&queued) {
+                batch.push(queued);
+            }
+        }
+        if batch.into_iter().any(|event| news.send(Ok(event)).is_err()) {
             break;
         }
     }
     Ok(())
 }
 
+/// The most events that are read at once.
+const MAX_BATCH: usize = 10_000;
 /// NVML needs a timeout for its events. Each one causes another poll.
 const EVENT_WAIT_MS: u32 = 600_000;
 /// The pause between retries while NVML reports a lost GPU.

@@ -1,6 +1,6 @@
 //! The `probe-gpus` process, which queries CUDA and NVML for the agent and prints the results as JSON.
 
-use std::{fs, io::Write, process::ExitCode};
+use std::{fs, io::Write, path::PathBuf, process::ExitCode};
 
 use super::{
     cuda,
@@ -9,10 +9,12 @@ use super::{
     xid::Catalogue,
     xid_faults::XidFaults,
 };
-use crate::{cause::GpuFault, clock, released::UNSEEN};
+use crate::{cause::GpuFault, clock, json_file, released::UNSEEN};
 
 /// The interval at which the monitor polls the GPUs if there is no event.
 const LOOK_MS: u32 = 30_000;
+/// Names the file in which the monitor keeps the XID faults of this boot, because the driver reports each XID only once.
+pub(super) const XID_FAULTS: &str = "ROWEN_XID_FAULTS";
 
 /// Runs `probe-gpus`, which prints a [`Discovery`]. `probe-gpus usage` prints the usage of each GPU. `probe-gpus watch
 /// [XID_CATALOG]` prints a line with the state of all GPUs after each poll, until its reader exits. Each line of its
@@ -51,9 +53,20 @@ fn watch() -> ExitCode {
     });
     let catalogue = named.and_then(|text| Catalogue::parse(&text).ok()).unwrap_or_default();
     let mut xids = XidFaults::new(catalogue);
+    let file = std::env::var_os(XID_FAULTS).map(PathBuf::from);
+    let boot = clock::boot_id().unwrap_or_default();
+    if let Some(Ok((of_boot, faults))) = file.as_deref().map(json_file::read::<(String, _)>)
+        && of_boot == boot
+    {
+        xids.faults = faults;
+    }
     let ended = nvml::watch(|event, gpus| {
-        let now_ms = clock::boottime_ms();
+        let (now_ms, before) = (clock::boottime_ms(), xids.faults.clone());
         let seen = xids.judge(event, gpus, now_ms);
+        if let Some(file) = file.as_deref().filter(|_| xids.faults != before) {
+            // A full disk must not hide the fault from this agent.
+            let _ = json_file::write(file, &(&boot, &xids.faults));
+        }
         let line = serde_json::to_string(&seen).expect("strings always serialize");
         writeln!(std::io::stdout(), "{line}").ok()?;
         Some(xids.next_poll_ms(now_ms).and_then(|ms| ms.try_into().ok()).unwrap_or(LOOK_MS))

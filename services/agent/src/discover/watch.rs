@@ -81,30 +81,31 @@ impl Monitor {
     }
 }
 
-/// Reports the health of `gpus` after each poll of the driver. `simulated` has the agent's directory and the GPUs if
+/// Reports the health of `gpus` after each poll of the driver. `dir` is the agent's directory, `simulated` has the GPUs if
 /// they are simulated, and `xids` is an XID catalog. Returns the node's GPUs when their discovery is outdated, for
 /// example because the driver was not ready then, or has been reloaded.
 pub(crate) async fn run(
-    exe: PathBuf,
-    simulated: Option<(PathBuf, Vec<v1::Gpu>)>,
+    (exe, dir): (PathBuf, PathBuf),
+    simulated: Option<Vec<v1::Gpu>>,
     xids: Option<PathBuf>,
     gpus: Vec<Gpu>,
     events: mpsc::Sender<Event>,
     monitor: Monitor,
 ) -> Vec<Gpu> {
-    if let Some((dir, gpus)) = simulated {
+    if let Some(gpus) = simulated {
         simulated::watch(&dir.join(FAULTS_FILE), &gpus, &events).await;
         return pending().await;
     }
     let heard = Heard::default();
     tokio::select! {
-        found = keep_listening(exe, xids, gpus, &events, monitor, &heard) => found,
+        found = keep_listening(exe, dir.join("xid-faults"), xids, gpus, &events, monitor, &heard) => found,
         never = silence::guard(&heard, &events) => never,
     }
 }
 
 async fn keep_listening(
     exe: PathBuf,
+    xid_faults: PathBuf,
     xids: Option<PathBuf>,
     gpus: Vec<Gpu>,
     events: &mpsc::Sender<Event>,
@@ -123,7 +124,7 @@ async fn keep_listening(
             heard.send_replace(last.take());
         }
         crate::driver_root::refresh().await;
-        let mut child = spawn(&exe, xids.as_deref());
+        let mut child = spawn(&exe, xids.as_deref(), &xid_faults);
         monitor.is_attached.store(child.is_some(), Relaxed);
         let until_restart = async {
             if let Some(child) = &mut child
@@ -137,23 +138,28 @@ async fn keep_listening(
             sleep(AGAIN).await;
             None
         };
-        tokio::select! {
-            found = until_restart => if let Some(found) = found { return found },
+        let is_paused = tokio::select! {
+            found = until_restart => if let Some(found) = found { return found } else { false },
             () = monitor.until_paused_is(true) => {
                 look.take().iter().for_each(JoinHandle::abort);
                 last = heard.send_replace(None);
+                true
             }
-        }
+        };
         if let Some(mut child) = child {
             let _ = child.kill().await; // This also waits for the exit, which detaches it.
+        }
+        if is_paused {
+            // The GPUs can be reset now, which the driver does not report.
+            let _ = crate::json_file::remove(&xid_faults);
         }
         monitor.is_attached.store(false, Relaxed);
     }
 }
 
-fn spawn(exe: &Path, xids: Option<&Path>) -> Option<Child> {
+fn spawn(exe: &Path, xids: Option<&Path>, xid_faults: &Path) -> Option<Child> {
     let mut command = super::allocation::probe(exe);
-    command.arg("watch").args(xids);
+    command.arg("watch").args(xids).env(super::probe::XID_FAULTS, xid_faults);
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
     command.spawn().ok()
 }

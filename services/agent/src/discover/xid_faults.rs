@@ -7,6 +7,8 @@
 
 use std::collections::BTreeMap;
 
+use serde::{Deserialize, Serialize};
+
 use super::{
     events::FIRMWARE_TIMEOUT,
     gpu::Seen,
@@ -24,13 +26,13 @@ const HOLD_MS: u64 = 8_000;
 pub(super) struct XidFaults {
     catalogue: Catalogue,
     /// By the UUID of the GPU.
-    faults: BTreeMap<String, Fault>,
+    pub(super) faults: BTreeMap<String, Fault>,
     /// The driver may request an action after any XID, so it is polled again at this time.
     recheck_at_ms: u64,
 }
 
-#[derive(Default)]
-struct Fault {
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+pub(super) struct Fault {
     xid: u64,
     /// Until then, the driver may still request an action for the latest XIDs.
     decide_at_ms: Option<u64>,

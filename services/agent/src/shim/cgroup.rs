@@ -84,6 +84,17 @@ impl Cgroups {
         self.own.iter().filter_map(|(path, _)| said(path)).any(killed)
     }
 
+    /// Whether the limit on processes has made a `fork` fail.
+    pub(super) fn lacked_processes(&self) -> bool {
+        let mut events = self
+            .own
+            .iter()
+            .filter_map(|(path, _)| fs::read_to_string(path.join("pids.events")).ok());
+        events.any(|text| {
+            text.lines().any(|line| line.strip_prefix("max ").is_some_and(|count| count != "0"))
+        })
+    }
+
     /// Removes the cgroups, and their parents if no other task remains. The kernel removes only empty cgroups.
     pub(super) fn remove(self) {
         for (path, _) in &self.own {

@@ -367,6 +367,10 @@ impl Children {
         self.cgroups.as_ref().is_some_and(Cgroups::lacked_memory)
     }
 
+    pub(super) fn lacked_processes(&self) -> bool {
+        self.cgroups.as_ref().is_some_and(Cgroups::lacked_processes)
+    }
+
     /// Call this after the task has ended, because only empty cgroups can be removed.
     pub(super) fn remove_cgroups(&mut self) {
         self.cgroups.take().into_iter().for_each(Cgroups::remove);

@@ -105,12 +105,15 @@ impl Shares {
         }
         // The worst goes first. Its neighbor may then be alone, and harms nobody.
         over.sort_unstable();
-        let stop = |(_, key): (u64, TaskKey)| {
+        let stop = |(excess_mib, key): (u64, TaskKey)| {
             self.tasks.get(&key).filter(|share| self.has_neighbor(share))?;
             let (used_mib, share_mib) = (sample.used_mib[&key], self.tasks.remove(&key)?.mib);
+            let limit_mib = used_mib - excess_mib;
             Some((
                 key,
-                format!("used {used_mib} MiB of a shared GPU, but its share is {share_mib} MiB"),
+                format!(
+                    "used {used_mib} MiB of a shared GPU, but its share of {share_mib} MiB allows {limit_mib} MiB"
+                ),
             ))
         };
         over.into_iter().rev().filter_map(stop).collect()

@@ -358,7 +358,7 @@ async fn a_task_that_exceeds_its_share_is_stopped_and_its_neighbor_continues() {
         leader.turn().await;
     }
     let end = leader.phase(TaskPhase::Exited).await;
-    let message = "out of memory: used 21025 MiB of a shared GPU, but its share is 20000 MiB";
+    let message = "out of memory: used 21025 MiB of a shared GPU, but its share of 20000 MiB allows 21024 MiB";
     assert_eq!((end.allocation, end.exit_code, &*end.message), (2, 137, message));
     assert!(end.cause() == v1::EndCause::OutOfMemory && alive(pids[0]));
 }

@@ -114,7 +114,8 @@ fn shortened(lines: Vec<v1::LogLine>) -> Vec<v1::LogLine> {
             line.stream.starts_with(stream) && line.unix_ms + RECENT_MS >= end_ms
         })
     };
-    let ends = end_of("stderr").take(LINES / 2).chain(end_of("stdout").take(LINES / 4));
+    let ends = [("stderr", 1), ("stdout", 1), ("stderr", LINES / 2), ("stdout", LINES / 4)];
+    let ends = ends.into_iter().flat_map(|(stream, lines)| end_of(stream).take(lines));
     let (mut kept, mut room) = (BTreeMap::new(), BYTES);
     for (at, line) in ends.chain(newest()) {
         if kept.contains_key(&at) {
@@ -122,10 +123,10 @@ fn shortened(lines: Vec<v1::LogLine>) -> Vec<v1::LogLine> {
         }
         let mut states = line.text.rsplit(|byte| *byte == b'\r');
         let text = states.find(|state| !state.is_empty()).unwrap_or_default();
-        if kept.len() == LINES || (text.len() >= room && !kept.is_empty()) {
+        let text = text[..text.len().min(BYTES / 2 - 1)].to_vec();
+        if kept.len() == LINES || text.len() >= room {
             break;
         }
-        let text = text[..text.len().min(room - 1)].to_vec();
         room -= text.len() + 1;
         kept.insert(at, v1::LogLine { text, ..line.clone() });
     }
@@ -270,7 +271,7 @@ mod tests {
         let numbers: Vec<String> = (0..30).map(|number| number.to_string()).collect();
         check(&numbers, &numbers[10..]);
         check(&vec!["x".repeat(1_023); 5], &vec!["x".repeat(1_023); 4]);
-        check(&["a".into(), "x".repeat(9_000)], &["x".repeat(BYTES - 1)]);
+        check(&["a".into(), "x".repeat(9_000)], &["a".into(), "x".repeat(BYTES / 2 - 1)]);
         check(&["1%\r2%\r".into(), String::new()], &["2%".into(), String::new()]);
     }
 
@@ -284,6 +285,9 @@ mod tests {
         let errors = [line("stderr", 1), line("stderr", 99_000)];
         let kept = shortened([errors.to_vec(), vec![line("stdout", 100_000); 20]].concat());
         assert_eq!((kept.len(), &kept[0], kept[1].stream.as_str()), (LINES, &errors[1], "stdout"));
+        let long = |stream| v1::LogLine { text: vec![b'x'; 9_000], ..line(stream, 1) };
+        let kept = shortened(vec![long("stdout"), long("stderr"), long("stderr")]);
+        assert_eq!(kept.iter().map(|line| &line.stream).collect::<Vec<_>>(), ["stdout", "stderr"]);
     }
 
     #[test]
