@@ -115,8 +115,8 @@ class Node:
         hardware = [gpu["hardware"] for gpu in self.json("node", "show", "n1")["gpus"]]
         return [gpu["health"] for gpu in hardware if not gpu["healthy"]]
 
-    def clear(self):
-        """Removes all work, and returns when the GPUs are empty and in service."""
+    def clear(self, in_service=True):
+        """Removes all work, and returns when the GPUs are empty, and by default in service."""
         if "stranger" in self.processes:
             self.kill("stranger")
         self.run("filler", "remove", "engine", good=None)
@@ -124,9 +124,11 @@ class Node:
             self.run("cancel", job["id"], good=None)
         self.deadline += 20
         try:
-            self.until("empty GPUs", lambda: not (self.driver.pids() or self.json("job", "list")["jobs"] or self.faults()))
+            self.until("empty GPUs", lambda: not (self.driver.pids() or self.json("job", "list")["jobs"]))
         finally:
             self.deadline -= 20
+        # A GPU that was faulty first serves its recovery delay of a minute.
+        self.until("healthy GPUs", lambda: not (in_service and self.faults()), 120)
 
     def stop(self):
         for name in reversed(list(self.processes)):

@@ -236,7 +236,7 @@ def main():
             node.start()
             for name in options.checks or CHECKS:
                 report["checks"][name] = run_check(node, CHECKS[name])
-            node.clear()
+            node.clear(in_service=False)
         finally:
             node.stop()
             report["logs"] = {log.stem: log.read_text().splitlines()[-200:] for log in directory.glob("*.log")}
