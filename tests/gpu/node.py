@@ -24,12 +24,13 @@ def expect(condition, message):
         raise Failed(message)
 
 
-def ordinary_user():
-    """An account other than root that can start this Python, or else the caller's."""
+def ordinary_user(module):
+    """An account other than root that can import the module, or else the caller's."""
     people = [user for user in pwd.getpwall() if user.pw_uid >= 1000 and os.geteuid() == 0]
     for user in sorted(people, key=lambda user: user.pw_uid)[:1]:
+        ids = {"user": user.pw_uid, "group": user.pw_gid, "extra_groups": [], "env": os.environ | {"HOME": user.pw_dir}}
         try:
-            subprocess.run([sys.executable, "-c", "import json"], user=user.pw_uid, cwd="/", check=True, capture_output=True)
+            subprocess.run([sys.executable, "-c", f"import {module}"], cwd="/", check=True, capture_output=True, **ids)
             return user
         except (OSError, subprocess.CalledProcessError):
             pass
@@ -39,7 +40,7 @@ def ordinary_user():
 class Node:
     def __init__(self, directory, driver, deadline):
         self.directory, self.driver, self.deadline = directory, driver, deadline
-        self.user, self.gpus, self.processes = ordinary_user(), driver.gpus(), {}
+        self.user, self.gpus, self.processes = ordinary_user("torch" if driver.is_real else "json"), driver.gpus(), {}
         self.binary = shutil.copy(os.environ["ROWEN"], directory / "rowen")
         self.work = [sys.executable, shutil.copy(Path(__file__).with_name("work.py"), directory)]
         with socket.create_server(("127.0.0.1", 0)) as free:
@@ -114,8 +115,8 @@ class Node:
         hardware = [gpu["hardware"] for gpu in self.json("node", "show", "n1")["gpus"]]
         return [gpu["health"] for gpu in hardware if not gpu["healthy"]]
 
-    def clear(self):
-        """Removes all work, and returns when the GPUs are empty and in service."""
+    def clear(self, in_service=True):
+        """Removes all work, and returns when the GPUs are empty, and by default in service."""
         if "stranger" in self.processes:
             self.kill("stranger")
         self.run("filler", "remove", "engine", good=None)
@@ -123,9 +124,11 @@ class Node:
             self.run("cancel", job["id"], good=None)
         self.deadline += 20
         try:
-            self.until("empty GPUs", lambda: not (self.driver.pids() or self.json("job", "list")["jobs"] or self.faults()))
+            self.until("empty GPUs", lambda: not (self.driver.pids() or self.json("job", "list")["jobs"]))
         finally:
             self.deadline -= 20
+        # A GPU that was faulty first serves its recovery delay of a minute.
+        self.until("healthy GPUs", lambda: not (in_service and self.faults()), 120)
 
     def stop(self):
         for name in reversed(list(self.processes)):
