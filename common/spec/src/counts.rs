@@ -12,7 +12,7 @@ use clap::{Arg, ArgMatches, Command, error::ContextKind};
 use crate::Problem;
 
 /// Parses a whole number without a sign.
-pub(crate) fn whole<T: FromStr>(text: &str) -> Result<T, &'static str> {
+pub fn whole<T: FromStr>(text: &str) -> Result<T, &'static str> {
     text.parse().ok().filter(|_| !has_plus(text)).ok_or_else(|| cause(text))
 }
 

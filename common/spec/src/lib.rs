@@ -52,7 +52,7 @@ pub use arguments::{
     one_name, price, replica_range, replica_value, shape, size_bytes, time_limit,
 };
 pub use control::{new_dependencies, signal_number, slurm_dependency};
-pub use counts::{count_error, is_count, reject_signed_counts};
+pub use counts::{count_error, is_count, reject_signed_counts, whole};
 pub use document::{Source, plain_text, read_text};
 pub use environment::{Brought, active_environment, brought, exported, variable};
 pub use fabric::{bare_range_notes, read_fabric, read_inventory};

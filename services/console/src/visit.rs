@@ -238,7 +238,7 @@ impl Visit {
 
     /// Parses a whole number. An empty field is absent.
     pub(crate) fn count(&self, name: &str) -> Result<Option<u32>> {
-        self.parsed(name, |text| text.parse().map_err(|_| "must be a whole number"))
+        self.parsed(name, rowen_spec::whole)
     }
 
     /// This page's URL with one parameter replaced.

@@ -29,7 +29,7 @@ fn changed<T>(
 }
 
 fn whole(text: &str) -> std::result::Result<u32, String> {
-    text.parse().map_err(|_| "must be a whole number".to_owned())
+    rowen_spec::whole(text).map_err(str::to_owned)
 }
 
 /// The fields of [`settings`].
