@@ -24,7 +24,7 @@ const FOREIGN: &[(&str, &str, &[&str])] = &[
     ("Linux", "clients/commands/src/doctor/node/system.rs", &["Max locked memory"]),
     ("Linux", "services/agent/src/discover/nvml.rs", &[" (deleted)"]),
     ("Linux", "services/agent/src/links/sysfs.rs", &[" Gb/sec"]),
-    ("Linux", "services/agent/src/shim/cgroup.rs", &[" cgroup", "oom_kill "]),
+    ("Linux", "services/agent/src/shim/cgroup.rs", &[" cgroup", "max ", "oom_kill "]),
     ("Linux", "services/agent/src/shim/scope.rs", &["populated 1"]),
     ("NVIDIA", "clients/commands/src/doctor/node/gpus.rs", &[", 0x"]),
     ("NVIDIA", "clients/commands/src/doctor/node/network.rs", &["Open Kernel Module"]),
