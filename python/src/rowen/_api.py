@@ -315,7 +315,7 @@ class Api:
         """Show what a request would stop or discard, without making it.
 
         Body: body, method, path.
-        Result: effects, omitted, rejections.
+        Result: effects, omitted, rejections, warnings.
         """
         return cast(t.DryRunResponse, self._http.write("POST", path("dry-run"), body_of(body), idempotency_key, {}))
 
@@ -1543,7 +1543,7 @@ class Api:
     def get_identity(self) -> t.WhoAmIResponse:
         """Show your identity and permissions.
 
-        Result: expires_unix_ms, from, member, name, rights, teams, tenant, user.
+        Result: expires_unix_ms, from, is_suspended, member, name, rights, teams, tenant, user.
         """
         return cast(t.WhoAmIResponse, self._http.get(path("whoami"), {}))
 

@@ -742,11 +742,13 @@ class DryRunResponse(TypedDict):
     effects: The work that would stop and the data that would be discarded, as far as the caller may see them.
     omitted: The number of further effects that are not listed.
     rejections: The errors that the requests would return.
+    warnings: The warnings that the requests would return, and those about work that they would stop only later.
     """
 
     effects: list[DryRunEffect]
     omitted: int
     rejections: list[DryRunRejection]
+    warnings: list[str]
 
 
 class Earnings(TypedDict):
@@ -4443,7 +4445,7 @@ class QueueRequest(TypedDict, total=False):
     for_user: Other limits for one user, for example alice:gpus=4,budget=500/month (repeatable). The limits are `gpus`,
       `running`, `submitted`, `job-gpus`, `job-nodes` and `budget`. The value `none` exempts the user, and `default`
       restores the limit for each user. Use USER:default to restore all. USER is a name in any tenant, TENANT/NAME, or
-      TENANT/* for each user of a tenant.
+      TENANT/* for each user of a tenant. With a list such as ann,bob, each user has these limits.
     guarantee_gpus: Number of GPUs guaranteed to the queue's jobs [default: 0]
     guaranteed_shapes: Whole topology domains guaranteed to the queue's jobs, or `none` [default: none] For example:
       2xnvlink, 1xblock, or 1xblock:16 for 16 nodes in one block. The list replaces all previously guaranteed shapes.
@@ -4463,9 +4465,9 @@ class QueueRequest(TypedDict, total=False):
     max_submitted: Maximum number of waiting and running jobs of all users together, or `none` [default: none] Each task
       of an array counts as a job.
     max_time: Longest time limit that a job may request, or `none` [default: none]
-    max_tolerance: Longest `--tolerance` that a job may have; the cluster's default tolerance replaces the default
-      [default: 0s] A value, even 0s, also caps the cluster's default tolerance. Use `none` to remove the value. A
-      tolerance delays the release of a job's GPUs on an unreachable node, and therefore other queues' guarantees.
+    max_tolerance: Longest `--tolerance` that a job may have, or `none` [default: the cluster's default tolerance] A
+      value, even 0s, also caps the cluster's default tolerance. A tolerance delays the release of a job's GPUs on an
+      unreachable node, and therefore other queues' guarantees.
     members: Accept only the jobs of these users, groups and teams, or `all` [default: all] For example,
       ann,@staff,team:nlp. The list replaces the previous one, and also applies to the queues below.
     min_run: Minimum time that a job runs before another job may preempt it [default: 0s]
@@ -4486,7 +4488,8 @@ class QueueRequest(TypedDict, total=False):
       inherits its parent's tenant.
     user_budget: GPU-hours for each user, such as 500/month, or `none` [default: none]
     user_limit_gpus: Maximum number of GPUs per user in this queue, or `none` [default: none]
-    user_limits: The users with their own limits, each as in `for_user`. The list replaces the previous one.
+    user_limits: The users with their own limits, each as in `for_user`, but with one exact name. The list replaces the
+      previous one.
     user_max_running: Maximum number of running jobs per user, or `none` [default: none]
     user_max_submitted: Maximum number of waiting and running jobs per user, or `none` [default: none]
     weight: Fair-share weight for GPUs that are not guaranteed to any queue [default: 1]
@@ -5946,7 +5949,7 @@ class TeamRequest(TypedDict, total=False):
     for_user: Other limits for one user, for example alice:gpus=4,budget=500/month (repeatable). The limits are `gpus`,
       `running`, `submitted`, `job-gpus`, `job-nodes` and `budget`. The value `none` exempts the user, and `default`
       restores the limit for each user. Use USER:default to restore all. USER is a name in any tenant, TENANT/NAME, or
-      TENANT/* for each user of a tenant.
+      TENANT/* for each user of a tenant. With a list such as ann,bob, each user has these limits.
     guarantee_gpus: Number of GPUs guaranteed to the team's own queue, which this creates [default: 0] The queue has the
       team's name, accepts only the team's jobs, and becomes their default queue.
     leads: Users who can add and remove users, and cancel or reprioritize the team's jobs, or `none` [default: none]
@@ -5971,7 +5974,8 @@ class TeamRequest(TypedDict, total=False):
     tpm: Tokens per minute that the members' API keys may use together, or `none` [default: none]
     user_budget: GPU-hours for each user, such as 500/month, or `none` [default: none]
     user_limit_gpus: Maximum number of GPUs per user in this team, or `none` [default: none]
-    user_limits: The users with their own limits, each as in `for_user`. The list replaces the previous one.
+    user_limits: The users with their own limits, each as in `for_user`, but with one exact name. The list replaces the
+      previous one.
     user_max_running: Maximum number of running jobs per user, or `none` [default: none]
     user_max_submitted: Maximum number of waiting and running jobs per user, or `none` [default: none]
     weight: Fair-share weight among the teams that have the same parent [default: 1]
@@ -6601,6 +6605,7 @@ class WhatIfView(_WhatIfViewOptional):
 _WhoAmIResponseRequired = TypedDict("_WhoAmIResponseRequired", {
     "expires_unix_ms": 'int',
     "from": 'str',
+    "is_suspended": 'bool',
     "member": 'str',
     "name": 'str',
     "rights": 'list[str]',
@@ -6615,6 +6620,7 @@ class WhoAmIResponse(_WhoAmIResponseRequired):
 
     expires_unix_ms: When the caller's token expires. It is 0 without a token.
     from: The caller's IP address.
+    is_suspended: Whether the caller has no permissions because its buyer's account is suspended or closed.
     member: The name under which a team lists the caller. Empty for a tenant.
     name: The caller's identity, as `ROLE/NAME`.
     rights: The caller's permissions.

@@ -73,6 +73,8 @@ fn calls(source: &str, rpc: &str) -> bool {
 #[test]
 fn every_change_is_offered_or_has_a_reason() {
     let (protocol, source) = (text_of("../../api/proto/rowen/v1"), text_of("src"));
+    // This method of an error has the name of an RPC.
+    let source = source.replace(".attach(status)", "");
     let rpcs =
         protocol.lines().filter_map(|line| line.trim().strip_prefix("rpc ")?.split('(').next());
     let changes = rpcs.filter(|rpc| !READS.iter().any(|start| rpc.starts_with(start)));
