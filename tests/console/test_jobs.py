@@ -154,7 +154,7 @@ def test_each_attempt_has_its_own_log(tab, dev, tmp_path):
     tab.send("Confirm")
     expect(log).to_have_text("run 2")
     for name, text in (("Attempt 1", "run 1"), ("Latest", "run 2")):
-        tab.page.get_by_role("link", name=name).click()
+        tab.page.get_by_role("link", name=name, exact=True).click()
         expect(log).to_have_text(text)
     assert tab.audit() == []
 
@@ -187,6 +187,18 @@ def test_a_drain_asks_about_a_job_that_started_after_its_preview(tab, dev):
     tab.send("Drain the node")
     tab.shows("#preview", f"stop running job {job}")
     assert dev.json("node", "show", "node1")["duty"] == "in service"
+
+
+def test_a_cancellation_asks_again_if_a_waiting_job_has_started(tab, dev):
+    job = submit(dev, "first", "-g 1 --hold", state="queued")
+    submit(dev, "second", f"-g 1 --after ok:{job}", state="queued")
+    tab.open(f"jobs/{job}")
+    tab.send("Cancel")
+    tab.shows("#preview", f"cancel waiting job {job} ")
+    dev.run("job", "release", job)
+    until(lambda: dev.json("job", "show", job)["state"] == "running")
+    tab.send("Confirm")
+    tab.shows("#preview", f"cancel running job {job} ")
 
 
 def test_a_cancellation_asks_about_dependent_jobs(tab, dev):

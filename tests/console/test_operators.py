@@ -226,7 +226,8 @@ def test_a_new_grace_period_warns_that_the_old_price_stays(tab, dev):
     tab.open("prices")
     tab.page.get_by_role("row", name="$1.39").get_by_role("link", name="Change").click()
     tab.send("Save", {"Dollars per GPU-hour": "2", "Notice for spot": "5m", "From, in UTC": "2020-01-01"})
-    tab.shows(".warning", "$1.39 with 2m notice stays on sale")
+    tab.shows(".warning >> nth=0", "$1.39 with 2m00s notice stays on sale")
+    tab.shows(".warning >> nth=1", "the price applies from now on")
     tab.shows("#preview", "starting now")
 
 

@@ -16,12 +16,15 @@ def usual_loads(dev):
         set_load(dev, node, None)
 
 
-def test_the_form_has_choices_and_converts_the_name(tab, dev, tmp_path):
+def test_the_form_has_choices_and_never_changes_the_name(tab, dev, tmp_path):
     tab.open("submit")
     tab.choose("Queue", "default")
     tab.choose("GPU model", "H100")
     tab.page.locator("[name=env]").fill("RATE=a=1")
+    tab.expect_status(400)
     tab.send("Submit", {"Name": "My first job", "Working directory": str(tmp_path), "Command": "echo $RATE $PWD"})
+    tab.shows("[role=alert]", "letters")
+    tab.send("Submit", {"Name": "My-first-job"})
     tab.shows("h1", "My-first-job")
     tab.shows("#log", f"a=1 {tmp_path}")
 

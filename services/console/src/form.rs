@@ -230,7 +230,9 @@ pub(crate) async fn review_with(
     }
     let impact = rowen_views::impact(&result);
     warnings.extend(result.warnings);
-    let mut identity = format!("{}\n{}", warnings.len(), effects.join("\n"));
+    // The numbers in a warning can change with time.
+    let words = warnings.join("\n").replace(|c: char| c.is_ascii_digit(), "");
+    let mut identity = format!("{words}\n{}", effects.join("\n"));
     for v1::DryRunEffect { kind, name, message, .. } in result.effects {
         // The amounts in these messages change with time, so a confirmation of them would never be current.
         let has_amount = ["billing", "buyer"].contains(&&*kind);

@@ -120,8 +120,10 @@ impl Visit {
             // Browsers share cookies between ports, so the token may be from another cluster on the same host.
             if visit.is_signed_in() {
                 return Ok(visit);
+            } else if visit.who.is_suspended {
+                return Ok(Visit { ended: Some(SUSPENDED), ..visit });
             }
-            ended = Some(if visit.who.is_suspended { SUSPENDED } else { "your session has ended" });
+            ended = Some("your session has ended");
         }
         let call = Call::new(connect, &mut parts, &[]).await?;
         let visit = Visit::identify(connect, call, parts, &target).await?;

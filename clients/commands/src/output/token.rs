@@ -94,7 +94,7 @@ pub(crate) fn secret_removed(
     if !used_by.is_empty() {
         let mut users = used_by[..used_by.len().min(SHOWN)].join(", ");
         if used_by.len() > SHOWN {
-            users += &format!(" and {} more", used_by.len() - SHOWN);
+            users += " and others"; // The server's list is limited too.
         }
         lines.push(format!("It is still used by {users}."));
         lines.push(format!("Their new tasks fail until you run `rowen secret set {secret}`."));

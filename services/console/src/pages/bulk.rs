@@ -36,12 +36,14 @@ pub(super) async fn change(visit: &Visit) -> Result<Reply> {
         filter: None,
         change: Some(change),
     };
-    let mut others = String::new();
+    let mut stakes = Stakes::default();
     if visit.field("preview").is_empty() {
-        others =
-            beyond(&request.ids, &form::dry_run(visit, Kind::ChangeJobs(request.clone())).await?);
+        let result = form::dry_run(visit, Kind::ChangeJobs(request.clone())).await?;
+        stakes = Stakes::of(&request.ids, &result);
     }
-    if !form::is_confirmed(visit, !others.is_empty(), &form::fingerprint(&others)) {
+    let was_previewed = !visit.field("confirmed").is_empty();
+    let has_effects = !stakes.others.is_empty() || (stakes.loses_work && was_previewed);
+    if !form::is_confirmed(visit, has_effects, &stakes.fingerprint()) {
         return Ok(preview(visit, verb, request).await?.into());
     }
     let parts = visit.call.jobs().change_jobs(request).await?.into_inner();
@@ -67,16 +69,31 @@ pub(super) async fn change(visit: &Visit) -> Result<Reply> {
     Ok(Page::new(title, body).into())
 }
 
-/// The jobs that are affected, although they are not selected. The selected ones can start and end at any time, so a
-/// confirmation of their states would never be current.
-fn beyond(ids: &[String], result: &v1::DryRunResponse) -> String {
-    let selected = BTreeSet::from_iter(ids.iter().map(String::as_str));
-    let names = result.effects.iter().map(|effect| effect.name.as_str());
-    let is_selected = |name: &&str| {
-        selected.contains(name)
-            || name.split_once('_').is_some_and(|(array, _)| selected.contains(array))
-    };
-    Vec::from_iter(BTreeSet::from_iter(names.filter(|name| !is_selected(name)))).join(" ")
+/// What a confirmation covers. The selected jobs can start and end at any time, so a confirmation of each one's state
+/// would never be current.
+#[derive(Default)]
+struct Stakes {
+    /// The jobs that are affected, although they are not selected.
+    others: String,
+    loses_work: bool,
+}
+
+impl Stakes {
+    fn of(ids: &[String], result: &v1::DryRunResponse) -> Stakes {
+        let selected = BTreeSet::from_iter(ids.iter().map(String::as_str));
+        let names = result.effects.iter().map(|effect| effect.name.as_str());
+        let is_selected = |name: &&str| {
+            selected.contains(name)
+                || name.split_once('_').is_some_and(|(array, _)| selected.contains(array))
+        };
+        let others = BTreeSet::from_iter(names.filter(|name| !is_selected(name)));
+        let loses_work = result.effects.iter().any(|effect| effect.lost_gpu_ms > 0);
+        Stakes { others: Vec::from_iter(others).join(" "), loses_work }
+    }
+
+    fn fingerprint(&self) -> String {
+        form::fingerprint(&format!("{} {}", self.loses_work, self.others))
+    }
 }
 
 fn back(visit: &Visit) -> Markup {
@@ -137,7 +154,7 @@ async fn preview(visit: &Visit, verb: &str, mut request: v1::ChangeJobsRequest) 
     request.ids = jobs.iter().map(v1::Job::label).collect();
     let ids = request.ids.join(" ");
     let mut result = form::dry_run(visit, Kind::ChangeJobs(request.clone())).await?;
-    let confirmed = form::fingerprint(&beyond(&request.ids, &result));
+    let confirmed = Stakes::of(&request.ids, &result).fingerprint();
     result.effects.sort_by_key(|effect| std::cmp::Reverse(effect.lost_gpu_ms));
     let effects: Vec<String> = result.effects.iter().map(|effect| effect.message.clone()).collect();
     let title = format!("{verb} {}?", rowen_views::jobs_of(jobs.iter().map(|job| &*job.person)));

@@ -96,7 +96,7 @@ fn lane(row: &Row, class: &str, axis: &Axis) -> Markup {
     let visible = || row.windows.iter().filter(|(start_ms, _)| *start_ms < axis.to_ms);
     html! {
         div.lane {
-            span { a href=[&row.link] { (row.name) } span.muted { " " (row.gpus) @if row.gpus.to_string() == "1" { " GPU" } @else { " GPUs" } } }
+            span { a href=[&row.link] { (row.name) } span.muted { " " (row.gpus) @if row.gpus == "1" { " GPU" } @else { " GPUs" } } }
             @if visible().next().is_none() { span.muted { (text) } } @else {
                 svg.bar role="img" aria-label=(text) {
                     title { (text) }

@@ -1,5 +1,7 @@
 //! Compares the console with the protocol, so that it cannot fall behind the command line unnoticed.
 
+#![expect(clippy::unwrap_used, reason = "test helpers fail the test by panicking")]
+
 use std::{collections::BTreeSet, fs, path::Path};
 
 /// The RPCs whose names start like this change nothing.

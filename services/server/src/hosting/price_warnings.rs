@@ -88,8 +88,16 @@ pub(crate) fn about_hidden(view: &Cluster, name: &str) -> Option<String> {
     Some(format!("{name} is an alias, so its requests ignore this setting; set it for {model}"))
 }
 
+/// The warnings for a new price of GPUs.
+pub(crate) fn about_gpus(view: &Cluster, new: &Price) -> Vec<String> {
+    // The start of today is no mistake.
+    let is_past = (1..view.now_ms().saturating_sub(86_400_000)).contains(&new.from_ms);
+    let past = is_past.then(|| "the start has passed, so the price applies from now on".to_owned());
+    about_others(view, new).into_iter().chain(past).collect()
+}
+
 /// The prices of the same GPUs that a new one does not replace, because they have another grace period.
-pub(crate) fn about_others(view: &Cluster, new: &Price) -> Vec<String> {
+fn about_others(view: &Cluster, new: &Price) -> Vec<String> {
     let current = view.commerce().market().prices_at(view.now_ms());
     let of_product = |old: &&Price| {
         (&old.model, old.kind, &old.site, old.hours) == (&new.model, new.kind, &new.site, new.hours)

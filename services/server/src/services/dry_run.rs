@@ -82,7 +82,7 @@ impl v1::dryrun_service_server::DryRunService for DryRunApi {
                 let seen = job::tenant::Seen { view: &before, principal: &actor };
                 effects.extend(job::idle::endangered(&seen, &after, &leading));
             }
-            (effects, effects::later::warnings(&before, &commands))
+            (effects, effects::later::warnings(&before, &after, &commands))
         };
         let (mut effects, later) = planned(server, &caller, (&view, Cost::Long), compare).await?;
         let omitted = effects.len().saturating_sub(MAX_LISTED) as u64;

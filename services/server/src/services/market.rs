@@ -201,7 +201,7 @@ impl v1::market_service_server::MarketService for MarketApi {
         if principal.rehearsal.is_none() {
             market_secret::ensure_secret(&self.0.log).await?;
         }
-        let warnings = crate::hosting::price_warnings::about_others(&self.0.log.view(), &price);
+        let warnings = crate::hosting::price_warnings::about_gpus(&self.0.log.view(), &price);
         let traded = self.trade(&principal, request.request, Trade::SetPrice(price)).await?;
         Ok(traded.map(|traded| v1::Traded { warnings, ..traded }))
     }

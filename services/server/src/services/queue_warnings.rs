@@ -10,9 +10,20 @@ pub(super) fn about(view: &Cluster, old: Option<&QueueSpec>, new: &QueueSpec) ->
     warnings
 }
 
+/// The warnings that a new fabric causes for the existing queues.
+pub(super) fn of_fabric(before: &Cluster, after: &Cluster) -> Vec<String> {
+    let of = |spec: &QueueSpec| {
+        let known = all(before, spec);
+        let new = all(after, spec).into_iter().filter(|warning| !known.contains(warning));
+        Vec::from_iter(new.map(|warning| format!("queue {}: {warning}", spec.name)))
+    };
+    after.queues().values().flat_map(|queue| of(&queue.spec)).collect()
+}
+
 fn all(view: &Cluster, spec: &QueueSpec) -> Vec<String> {
     let has_zero = |is_budget: bool| {
-        let mut limits = spec.limits.total.iter().chain(&spec.limits.each_user);
+        let common = spec.limits.total.iter().chain(&spec.limits.each_user);
+        let mut limits = common.chain(spec.limits.users.values().flatten());
         limits
             .any(|(kind, limit)| limit.most == Some(0) && (*kind == LimitKind::Budget) == is_budget)
     };

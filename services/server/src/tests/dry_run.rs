@@ -105,6 +105,53 @@ async fn a_dry_run_has_the_effects_and_errors_of_its_requests_and_changes_nothin
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_dry_run_names_what_a_change_strands() {
+    use rowen_state::scheduler::{
+        queues::QueueSpec,
+        teams::{TeamCommand, TeamSettings},
+    };
+    let dir = tempfile::tempdir().unwrap();
+    let leader = group(configs(dir.path()).map(patient), |_, machine| machine).await.remove(0);
+    let mut views = leader.log.feed.views.clone();
+    in_time("the first tick", views.wait_for(|view| view.now_ms() > 0)).await.unwrap();
+    let listing = Arc::new(std::collections::BTreeSet::from(["team:nlp".to_owned()]));
+    let team = TeamSettings {
+        account: QueueSpec::named("nlp"),
+        queue: Some("small".into()),
+        members: None,
+        leads: None,
+        guarantee_gpus: None,
+        token_limits: None,
+    };
+    for command in [
+        Command::SetFabric(rowen_topology::drawing::parse("block a: n1 x2").unwrap()),
+        Command::SetQueue(QueueSpec::named("default")),
+        Command::SetQueue(QueueSpec::named("small")),
+        Command::Team(TeamCommand::Set(Box::new(team))),
+        Command::SetQueue(QueueSpec { members: listing.into(), ..QueueSpec::named("closed") }),
+    ] {
+        leader.log.propose(&Principal::own("test"), None, command).await.unwrap();
+    }
+    let last = async |kind| dry_run(&leader, operator(requests([kind]))).await.0.pop().unwrap();
+    let queue = v1::RemoveQueueRequest { name: "small".into(), ..Default::default() };
+    assert!(last(Kind::RemoveQueue(queue)).await.contains("new jobs of team nlp"));
+    let team = v1::RemoveTeamRequest { name: "nlp".into(), ..Default::default() };
+    assert!(last(Kind::RemoveTeam(team)).await.contains("out of queue closed"));
+
+    let resources = Some(v1::Resources { gpus: 2, ..Default::default() });
+    let (name, command) = ("train".into(), vec!["true".into()]);
+    let spec = v1::JobSpec { name, workers: 1, resources, command, ..Default::default() };
+    let request = v1::SubmitJobRequest { spec: Some(spec), ..Default::default() };
+    JobApi(leader.clone()).submit_job(operator(request)).await.unwrap();
+    let lower = QueueSpec { user_limit_gpus: Some(1), ..QueueSpec::named("default") };
+    let lower =
+        v1::SetQueueRequest { request: None, spec: Some(convert::queue_spec_to_proto(&lower)) };
+    let request = operator(requests([Kind::SetQueue(lower)]));
+    let result = Box::pin(DryRunApi(leader.clone()).dry_run(request)).await.unwrap().into_inner();
+    assert_eq!(result.warnings, ["the new limit of 1 GPU is below the request of 1 waiting job"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_dry_run_is_not_audited_as_a_denied_request() {
     let dir = tempfile::tempdir().unwrap();
     let leader = group(configs(dir.path()).map(patient), |_, machine| machine).await.remove(0);
