@@ -214,7 +214,7 @@ def test_the_queue_form_shows_the_warnings_of_the_command_before_it_saves(tab, d
     tab.send("Save", {"Running jobs for each user": "0", "GPU-hours in total": "", users: "bob:gpus=3"})
     [warning] = dev.json("queue", "set", "zero", "--user-max-running", "0", "--dry-run")["warnings"]
     tab.shows(".warning", warning[1:].replace("`", ""))
-    tab.shows("#preview", "discard the recorded use of the budget")
+    tab.shows("#preview", "discard the recorded use of a budget")
     assert dev.json("queue", "show", "zero")["limits"]["user_max_running"] is None
     tab.send("Confirm")
     assert dev.json("queue", "show", "zero")["limits"]["user_limits"] == ["bob:gpus=3"]

@@ -4465,9 +4465,9 @@ class QueueRequest(TypedDict, total=False):
     max_submitted: Maximum number of waiting and running jobs of all users together, or `none` [default: none] Each task
       of an array counts as a job.
     max_time: Longest time limit that a job may request, or `none` [default: none]
-    max_tolerance: Longest `--tolerance` that a job may have, or `none` [default: the cluster's default tolerance] A
-      value, even 0s, also caps the cluster's default tolerance. A tolerance delays the release of a job's GPUs on an
-      unreachable node, and therefore other queues' guarantees.
+    max_tolerance: Longest `--tolerance` that a job may have; with `none`, a cluster's default tolerance is the limit
+      [default: 0s] A value, even 0s, also caps the cluster's default tolerance. A tolerance delays the release of a
+      job's GPUs on an unreachable node, and therefore other queues' guarantees.
     members: Accept only the jobs of these users, groups and teams, or `all` [default: all] For example,
       ann,@staff,team:nlp. The list replaces the previous one, and also applies to the queues below.
     min_run: Minimum time that a job runs before another job may preempt it [default: 0s]

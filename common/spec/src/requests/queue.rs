@@ -114,7 +114,7 @@ with_limits! {
         #[arg(long, value_name = "TIME")]
         #[serde(deserialize_with = "cleared")]
         min_run: Option<Span>,
-        /// Longest `--tolerance` that a job may have, or `none` [default: the cluster's default tolerance]
+        /// Longest `--tolerance` that a job may have; with `none`, a cluster's default tolerance is the limit [default: 0s]
         ///
         /// A value, even 0s, also caps the cluster's default tolerance.
         ///
