@@ -514,6 +514,8 @@ get /metrics >>metrics
 
 # Recovery and the cluster's defaults, since 0.6.0.
 ask "job set" counted --restarts 3 --hang-restarts 2
+# The field is null until the agent's first report, which follows the job's start.
+wait_until "a report of progress" is job counted '"no_progress_ms": *[0-9]'
 ask "job show" counted
 ask "cancel" limited counted
 ask "queue set" policy --max-tolerance none
