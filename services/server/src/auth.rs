@@ -430,19 +430,18 @@ impl<S> Authorized<S> {
         Some(caller)
     }
 
-    /// Counts the request against the caller's limits.
+    /// Counts the request against the caller's limits. The result includes the permit of its connection.
     fn permit(
         &self,
         caller: Option<&Caller>,
         principal: &Principal,
         path: &str,
-    ) -> Result<Permit, Status> {
+    ) -> Result<(Permit, Option<Arc<Permit>>), Status> {
         let limits = &self.server.limits;
-        caller.map_or(Ok(()), |caller| caller.asks(principal, limits))?;
-        limits.take(
-            if path == rowen_api::ENTER_PATH { Limited::Sessions } else { Limited::Requests },
-            principal,
-        )
+        let connection = caller.map_or(Ok(None), |caller| caller.asks(principal, limits))?;
+        let kind =
+            if path == rowen_api::ENTER_PATH { Limited::Sessions } else { Limited::Requests };
+        Ok((limits.take(kind, principal)?, connection))
     }
 }
 
@@ -505,14 +504,14 @@ where
         };
         let (rpc, who) = (request.uri().path(), &principal.name);
         let span = tracing::debug_span!(target: "rowen::trace", "rpc", otel.name = rpc, who);
-        let is_limited = principal.is_limited();
+        let holds_permit = principal.is_limited() || principal.proof.secret().is_some();
         let expires_ms = principal.expires_soon_ms(&self.server.log.view());
         request.extensions_mut().insert(principal);
         if let Some(caller) = caller.filter(|_| is_console(request.uri().path())) {
             request.extensions_mut().insert(caller.watch_revocation());
         }
         let answered = self.inner.call(request).instrument(span);
-        if !is_limited && expires_ms.is_none() {
+        if !holds_permit && expires_ms.is_none() {
             return Either::Left(answered);
         }
         Either::Right(Box::pin(async move {

@@ -1,4 +1,5 @@
-//! Tracks each caller's identity, and closes a connection when its certificate or token expires or is revoked.
+//! Tracks each caller's identity, and closes a connection when its certificate, or the token of one of its open
+//! requests, expires or is revoked.
 //!
 //! One task checks all connections. A timer in each connection would wake thousands of idle tasks every second.
 
@@ -53,8 +54,10 @@ pub(crate) struct Caller {
 /// What the requests on a connection have shown of its caller.
 #[derive(Debug, Default)]
 struct Known {
-    /// Certificates and tokens of the requests that were allowed. The connection ends when one of them is revoked.
-    proofs: Vec<(Proof, Permit)>,
+    /// Certificates and tokens of the requests that were allowed. Each open request with a token shares the permit.
+    proofs: Vec<(Proof, Arc<Permit>)>,
+    /// The deadline for an authorized request, while there is no proof.
+    until: Option<Instant>,
     /// Set while the caller counts as a stranger.
     visit: Option<Visit>,
     /// Has a receiver for each open request to the console.
@@ -83,16 +86,25 @@ impl Caller {
         Caller { is_owner: self.addr.ip().to_canonical().is_loopback(), ..self }
     }
 
-    /// Takes note of a request that is allowed. Fails if the principal has too many connections.
-    pub(crate) fn asks(&self, principal: &Principal, limits: &Arc<Limits>) -> Result<(), Status> {
+    /// Takes note of a request that is allowed. Fails if the principal has too many connections. Keep the result until
+    /// the response has ended, so that revoking the request's token interrupts it.
+    pub(crate) fn asks(
+        &self,
+        principal: &Principal,
+        limits: &Arc<Limits>,
+    ) -> Result<Option<Arc<Permit>>, Status> {
         let mut known = self.known();
-        let is_known = known.proofs.iter().any(|(proof, _)| *proof == principal.proof);
-        if !is_known && !principal.rights.is_empty() {
-            let permit = limits.take(Limited::Connections, principal)?;
-            known.proofs.push((principal.proof.clone(), permit));
-            known.visit = None;
+        if let Some((_, permit)) = known.proofs.iter().find(|(it, _)| *it == principal.proof) {
+            return Ok(Some(permit.clone()));
         }
-        Ok(())
+        if principal.rights.is_empty() {
+            return Ok(None);
+        }
+        let permit = Arc::new(limits.take(Limited::Connections, principal)?);
+        known.proofs.push((principal.proof.clone(), permit.clone()));
+        known.visit = None;
+        known.until = None;
+        Ok(Some(permit))
     }
 
     /// Returns a receiver that changes shortly before a revocation closes the connection.
@@ -114,15 +126,17 @@ impl Caller {
 pub(super) struct Tracked {
     pub(super) caller: Caller,
     pub(super) closer: Arc<Closer>,
-    /// The deadline for the first authorized request.
-    until: Instant,
 }
 
 impl Tracked {
     fn check(&self, view: &Cluster, now: Instant, now_s: u64) {
         const REVOKED: &str = "its certificate or token was revoked";
-        let known = self.caller.known();
-        if known.proofs.is_empty() && now >= self.until {
+        let mut known = self.caller.known();
+        // A browser that has signed out uses the same connection for its next session, which must not be interrupted.
+        known.proofs.retain(|(proof, permit)| {
+            proof.secret().is_none() || Arc::strong_count(permit) > 1 || proof.holds(view)
+        });
+        if known.proofs.is_empty() && now >= *known.until.get_or_insert(now + VISIT) {
             self.closer.close("no authorized request arrived in time");
         } else if self.caller.certificate.as_ref().is_some_and(|own| now_s > own.expires_s) {
             self.closer.close("its certificate has expired");
@@ -145,7 +159,8 @@ impl Callers {
     /// Checks `caller` periodically until the result is dropped.
     pub(super) fn track(&self, caller: Caller, closer: Arc<Closer>) -> Arc<Tracked> {
         let patience = if caller.certificate.is_some() { FIRST_REQUEST } else { VISIT };
-        let tracked = Arc::new(Tracked { caller, closer, until: Instant::now() + patience });
+        caller.known().until = Some(Instant::now() + patience);
+        let tracked = Arc::new(Tracked { caller, closer });
         lock(&self.0).push(Arc::downgrade(&tracked));
         tracked
     }
@@ -168,13 +183,13 @@ mod tests {
     use super::*;
     use crate::identity::principal::Right;
 
-    /// A caller whose token is not in the cluster's state, as after a revocation.
-    fn revoked() -> Caller {
+    /// A caller whose token is not in the cluster's state, as after a revocation, and its open request.
+    fn revoked() -> (Caller, Option<Arc<Permit>>) {
         let caller = Caller::test("192.0.2.1:1".parse().unwrap(), None, true);
         let (rights, proof) = (&[Right::ReadJobs], Proof::Token([0; 32]));
         let principal = Principal { rights, proof, ..Principal::own("ann") };
-        caller.asks(&principal, &Arc::default()).unwrap();
-        caller
+        let request = caller.asks(&principal, &Arc::default()).unwrap();
+        (caller, request)
     }
 
     /// Why the caller's connection is closed, and after how much simulated time.
@@ -189,7 +204,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_revocation_reaches_the_console_before_the_connection_closes() {
-        let caller = revoked();
+        let (caller, _request) = revoked();
         let (mut revocation, closed) = (caller.watch_revocation(), tokio::spawn(closed(caller)));
         revocation.changed().await.unwrap();
         let notified = Instant::now();
@@ -200,7 +215,28 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_logout_just_before_a_check_has_time_for_its_answer() {
         let why = "its certificate or token was revoked";
-        assert_eq!(closed(revoked()).await, (why, LOOK + LAST_ANSWER));
+        let (caller, _request) = revoked();
+        assert_eq!(closed(caller).await, (why, LOOK + LAST_ANSWER));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn after_a_logout_the_connection_serves_the_next_session() {
+        let (caller, request) = revoked();
+        drop(request);
+        let revocation = caller.watch_revocation();
+        let closed = tokio::spawn(closed(caller.clone()));
+        sleep(LOOK / 2).await;
+        let next = Principal { rights: &[Right::ReadJobs], ..Principal::own("ann") };
+        let _request = caller.asks(&next, &Arc::default()).unwrap();
+        sleep(2 * VISIT).await;
+        assert!(!closed.is_finished() && !revocation.has_changed().unwrap());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_idle_connection_with_only_a_revoked_token_is_closed_like_a_strangers() {
+        let (caller, request) = revoked();
+        drop(request);
+        assert_eq!(closed(caller).await, ("no authorized request arrived in time", LOOK + VISIT));
     }
 
     #[tokio::test(start_paused = true)]
