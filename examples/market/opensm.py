@@ -5,7 +5,7 @@ It owns OpenSM's partition file, and rewrites the whole file on every run. OpenS
 cannot parse one line, so the file is validated before it replaces the previous one.
 
 It confirms a buyer's node only if this subnet accounts for all of the node's ports, and if the subnet's management keys
-prevent the buyer from changing the tables. See docs/guides/private-networks.md.
+prevent the buyer from changing the tables. See docs/guides/leases.md.
 """
 
 import argparse
