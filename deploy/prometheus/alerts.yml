@@ -210,7 +210,7 @@ groups:
         annotations:
           summary: Leased GPUs are unavailable. Buyers are credited for the downtime.
           fix: "Find the affected leases with `rowen lease list`, and their nodes with `rowen lease show ID`."
-          runbook: docs/guides/emergencies.md#a-lease-lacks-gpus
+          runbook: docs/guides/sales-emergencies.md#a-lease-lacks-gpus
       - alert: RowenHandOverFails
         expr: sum(increase(rowen_lease_command_failures_total[10m])) > 2
         labels: {severity: warning}
@@ -241,14 +241,14 @@ groups:
         annotations:
           summary: The scheduler panics in every cycle, so no job or filler instance can start.
           fix: This is a bug in Rowen. Undo the last change of settings, and report the leader's log lines that contain "panicked".
-          runbook: docs/guides/scheduler-emergencies.md#the-scheduler-has-failed
+          runbook: docs/guides/emergencies.md#the-scheduler-has-failed
       - alert: RowenPlannerSkipsWork
         expr: max(rowen_problems{kind="planner_skips_work"}) > 0
         labels: {severity: warning}
         annotations:
           summary: The scheduler skips a job or filler, because planning it panics. Other work is scheduled as usual.
           fix: This is a bug in Rowen. Find the job or filler with `rowen status`, and report the leader's log lines that contain "panicked".
-          runbook: docs/guides/scheduler-emergencies.md#the-scheduler-has-failed
+          runbook: docs/guides/emergencies.md#the-scheduler-has-failed
       - alert: RowenPlannerDisagrees
         expr: max(increase(rowen_planner_disagreements_total[1h])) > 0
         labels: {severity: warning}
@@ -392,7 +392,7 @@ groups:
         annotations:
           summary: A replica lacks billing records, and has not been able to fetch them from the others.
           fix: Find the replica with `rowen status`. Do not remove another replica until the records are restored.
-          runbook: docs/guides/emergencies.md#billing-records-are-missing
+          runbook: docs/guides/sales-emergencies.md#billing-records-are-missing
       - alert: RowenClockAhead
         expr: max(rowen_problems{kind="clock_ahead"}) > 0
         for: 2m
@@ -462,7 +462,7 @@ groups:
         annotations:
           summary: No node of a site is reachable. The site is cut off or dead.
           fix: Restore the link. Forget its nodes only after a check that does not use that link.
-          runbook: docs/guides/site-emergencies.md#a-site-is-unreachable
+          runbook: docs/guides/emergencies.md#a-site-is-unreachable
       - alert: RowenPowerLimitExceeded
         expr: max(rowen_problems{kind="power_limit_exceeded"}) > 0
         for: 1m
@@ -470,7 +470,7 @@ groups:
         annotations:
           summary: The planned draw of a site or a power domain is above its limit.
           fix: See `rowen power`. Rowen never sheds training, firm leases or reserved throughput.
-          runbook: docs/guides/site-emergencies.md#a-power-limit-is-exceeded
+          runbook: docs/guides/emergencies.md#a-power-limit-is-exceeded
       - alert: RowenPowerMisdeclared
         expr: max(rowen_problems{kind="power_misdeclared"}) > 0
         for: 2m
@@ -478,7 +478,7 @@ groups:
         annotations:
           summary: The declared watts under a power limit are missing or too low.
           fix: Compare them with `rowen power`, and correct them with `rowen power declare`.
-          runbook: docs/guides/site-emergencies.md#a-power-limit-is-exceeded
+          runbook: docs/guides/emergencies.md#a-power-limit-is-exceeded
       - alert: RowenGuaranteesExceedCluster
         expr: max(rowen_problems{kind="guarantees_exceed_cluster"}) > 0
         for: 30m
@@ -607,7 +607,7 @@ groups:
         annotations:
           summary: A refund or dispute is not recorded, because the payments token may not undo an operator's payment.
           fix: Check it with your payment processor, and run the command that `rowen status` prints.
-          runbook: docs/guides/emergencies.md#sales-are-unsafe
+          runbook: docs/guides/sales-emergencies.md#sales-are-unsafe
       - alert: RowenSalesUnlimited
         expr: max(rowen_problems{kind="sales_unlimited"}) > 0
         for: 1h
@@ -615,7 +615,7 @@ groups:
         annotations:
           summary: Sales have no limits on term, start or amount, and ignore the demand forecast.
           fix: Run `rowen market set --recommended`.
-          runbook: docs/guides/emergencies.md#sales-are-unsafe
+          runbook: docs/guides/sales-emergencies.md#sales-are-unsafe
       - alert: RowenRootBuyers
         expr: max(rowen_problems{kind="root_buyers"}) > 0
         for: 15m
@@ -623,7 +623,7 @@ groups:
         annotations:
           summary: Buyers are root on some nodes, or those nodes refuse buyers for that reason.
           fix: Find the nodes with `rowen status`, and restart their agents as root without `--task-user root`.
-          runbook: docs/guides/emergencies.md#sales-are-unsafe
+          runbook: docs/guides/sales-emergencies.md#sales-are-unsafe
       - alert: RowenAccountUnusable
         expr: max(rowen_problems{kind="account_unusable"}) > 0
         for: 15m
@@ -647,7 +647,7 @@ groups:
         annotations:
           summary: An agent reports an InfiniBand partition table that may let tenants reach each other.
           fix: Find the nodes with `rowen status`, and read their tables with `smpquery pkeys` on the subnet manager's host.
-          runbook: docs/guides/emergencies.md#sales-are-unsafe
+          runbook: docs/guides/sales-emergencies.md#sales-are-unsafe
       - alert: RowenPortsUnknown
         expr: max(rowen_problems{kind="ports_unknown"}) > 0
         for: 15m
@@ -655,7 +655,7 @@ groups:
         annotations:
           summary: Some nodes cannot be leased, because not all of their ports have a recorded InfiniBand GUID.
           fix: Find the nodes with `rowen status`. If you replaced an adapter, cordon its node until the problem disappears.
-          runbook: docs/guides/emergencies.md#sales-are-unsafe
+          runbook: docs/guides/sales-emergencies.md#sales-are-unsafe
       - alert: RowenUnclassifiedProblem
         expr: max(rowen_problems{kind="unclassified"}) > 0
         for: 10m

@@ -7,7 +7,7 @@ from pathlib import Path
 import faults
 from cluster import Cluster, Job, query
 from machines import NODES, Machine, check, firewall, shell, wait
-from page import SITES, Section, runbook
+from page import Section, runbook
 
 
 @runbook("A task cannot be killed")
@@ -90,7 +90,7 @@ def two_sites() -> tuple[Cluster, Job]:
     return cluster, sweep
 
 
-@runbook("A site is unreachable", page=SITES)
+@runbook("A site is unreachable")
 def site_unreachable(page: Section) -> None:
     cluster, sweep = two_sites()
     for name in NODES[2:]:
@@ -103,7 +103,7 @@ def site_unreachable(page: Section) -> None:
     cluster.check_works()
 
 
-@runbook("A power limit is exceeded", page=SITES)
+@runbook("A power limit is exceeded")
 def power_exceeded(page: Section) -> None:
     cluster, sweep = two_sites()
     declare = f"rowen power declare '{cluster.node('n3')['gpu_model']}' --host 1kW --idle-gpu 100W --busy-gpu"

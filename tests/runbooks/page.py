@@ -9,8 +9,7 @@ from pathlib import Path
 from machines import ROOT, check
 
 PAGE = ROOT / "docs/guides/emergencies.md"
-SITES = PAGE.with_name("site-emergencies.md")
-SCHEDULER = PAGE.with_name("scheduler-emergencies.md")
+SALES = PAGE.with_name("sales-emergencies.md")
 FENCE = re.compile(r"^ *```(\w*)\n(.*?)^ *```$", re.M | re.S)
 TEAMS = PAGE.with_name("users-and-teams.md")
 # Has the variants of runbooks for other kinds of deployments.
@@ -83,7 +82,7 @@ def runbook(*titles: str, page: Path = PAGE) -> Callable[[Callable[..., None]], 
 
 def coverage_errors() -> list[str]:
     titles = set(sections(PAGE.read_text()))
-    titles |= {title for page in (SITES, SCHEDULER, TEAMS) for title in list(sections(page.read_text()))[1:]}
+    titles |= {title for page in (SALES, TEAMS) for title in list(sections(page.read_text()))[1:]}
     titles |= {title for title, blocks in sections(VARIANTS.read_text()).items() if blocks}
     errors = [f"the section `{title}` has no scenario" for title in sorted(titles - COVERED)]
     return errors + [f"the page has no section `{title}`" for title in sorted(COVERED - titles)]

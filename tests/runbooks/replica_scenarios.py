@@ -8,7 +8,7 @@ from collections.abc import Callable
 import faults
 from cluster import Cluster, Job, query, submit
 from machines import NODES, REPLICAS, Machine, address, check, firewall, set_system_clocks, shell, wait
-from page import PAGE, SCHEDULER, VARIANTS, Section, paste, runbook
+from page import PAGE, SALES, VARIANTS, Section, paste, runbook
 
 
 @runbook("The cluster has no leader", "Most replicas are gone", "Finish a restore")
@@ -159,7 +159,7 @@ def manual_certificates(replace: Section, issue: Section) -> None:
 
 
 def paste_ca_step(title: str, succeeds: bool = True, edit: Callable[[str], str] = str) -> str:
-    return paste(edit(Section(title, PAGE.with_name("replace-ca.md")).blocks[0]), succeeds)
+    return paste(edit(Section(title, PAGE.with_name("security.md")).blocks[0]), succeeds)
 
 
 def ca_status() -> str:
@@ -224,7 +224,7 @@ def sick_and_overdue(sick: Section, overdue: Section) -> None:
     cluster.check_works()
 
 
-@runbook("The scheduler has failed", page=SCHEDULER)
+@runbook("The scheduler has failed")
 def scheduler_failed(page: Section) -> None:
     cluster = Cluster()
     submit("--name planted-panic -- true")
@@ -288,7 +288,7 @@ def disk_stalled(page: Section) -> None:
     cluster.check_works()
 
 
-@runbook("Billing records are missing")
+@runbook("Billing records are missing", page=SALES)
 def billing_records_missing(page: Section) -> None:
     cluster = Cluster(fake_clocks=True)
     faults.fill_billing_segment(cluster)

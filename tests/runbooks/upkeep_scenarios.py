@@ -6,7 +6,7 @@ from pathlib import Path
 import faults
 from cluster import SHARED, Cluster, query
 from machines import NODES, check, set_system_clocks, shell, wait
-from page import Section, runbook
+from page import SALES, Section, runbook
 
 
 @runbook("Backups are failing")
@@ -96,7 +96,7 @@ def filler_not_ready(page: Section) -> None:
     cluster.check_works()
 
 
-@runbook("A lease lacks GPUs")
+@runbook("A lease lacks GPUs", page=SALES)
 def lease_lacks_gpus(page: Section) -> None:
     cluster = Cluster(busy=NODES[:2])
     faults.open_market("n3")
@@ -112,7 +112,7 @@ def lease_lacks_gpus(page: Section) -> None:
     cluster.check_works()
 
 
-@runbook("Sales are unsafe")
+@runbook("Sales are unsafe", page=SALES)
 def sales_unsafe(page: Section) -> None:
     cluster = Cluster()
     faults.open_market("all")

@@ -27,7 +27,7 @@ fn name(at: usize) -> String {
     format!("key-{at}")
 }
 
-/// How providers differ, set up as docs/guides/logins.md says.
+/// How providers differ, set up as docs/guides/access.md says.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Kind {
     /// Names groups with their path, knows no scope `groups`, and requires PKCE.

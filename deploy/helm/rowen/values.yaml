@@ -80,7 +80,7 @@ agent:
   # The agent's --task-user, for tasks other than pods. By default, a job runs as its user, who must exist on the nodes,
   # and a filler, tenant or buyer without an account receives its own user ID.
   taskUser: ""
-  # Lets a reimaged machine take over the name of a node that is down. See docs/guides/join-tokens.md for the risk.
+  # Lets a reimaged machine take over the name of a node that is down. See docs/guides/security.md for the risk.
   rejoin: false
   # For the agent's executable, key, tasks and logs. It must not be mounted with noexec. You cannot change it later.
   hostDir: /var/lib/rowen-host

@@ -151,11 +151,13 @@ impl Kind {
 
     fn runbook_page(self) -> &'static str {
         match self {
-            Kind::SiteUnreachable
-            | Kind::SiteDown
-            | Kind::PowerLimitExceeded
-            | Kind::PowerMisdeclared => "docs/guides/site-emergencies.md",
-            Kind::PlannerFailed | Kind::PlannerSkipsWork => "docs/guides/scheduler-emergencies.md",
+            Kind::BillingRecordsMissing
+            | Kind::LeaseLacksGpus
+            | Kind::RefundUnrecorded
+            | Kind::SalesUnlimited
+            | Kind::RootBuyers
+            | Kind::PartitionWrong
+            | Kind::PortsUnknown => "docs/guides/sales-emergencies.md",
             Kind::GuaranteesExceedCluster => "docs/guides/users-and-teams.md",
             Kind::AccountUnusable | Kind::RootJobs => "docs/guides/isolation.md",
             _ => "docs/guides/emergencies.md",

@@ -131,7 +131,7 @@ mod tests {
 
     #[test]
     fn the_guide_lists_every_guarded_command() {
-        let guide = include_str!("../../../../docs/guides/dry-runs.md");
+        let guide = include_str!("../../../../docs/guides/operations.md");
         for name in GUARDED {
             assert!(guide.contains(&format!("`{name}`")), "{name}");
         }

@@ -4,11 +4,10 @@
 use crate::repo::Repo;
 
 const RUNBOOKS: &str = "docs/guides/emergencies.md";
-const SITES: &str = "docs/guides/site-emergencies.md";
-const SCHEDULER: &str = "docs/guides/scheduler-emergencies.md";
+const SALES: &str = "docs/guides/sales-emergencies.md";
 const VARIANTS: &str = "docs/guides/deployment.md";
 /// Every block of these pages is a procedure.
-const PAGES: [&str; 5] = [RUNBOOKS, SITES, SCHEDULER, VARIANTS, "docs/guides/backups.md"];
+const PAGES: [&str; 4] = [RUNBOOKS, SALES, VARIANTS, "docs/guides/backups.md"];
 /// Other guides also list independent examples, so a block there is a procedure only if it has one of these commands.
 const STEPS: [&str; 12] = [
     "chown ",
@@ -32,7 +31,7 @@ pub(crate) fn check(repo: &Repo) -> Vec<String> {
         for (number, block) in blocks(&file.text) {
             let has_step = |line: &&str| STEPS.iter().any(|step| line.starts_with(step));
             if PAGES.contains(&&*file.path) || block.iter().any(has_step) {
-                let is_runbook = [RUNBOOKS, SITES, SCHEDULER, VARIANTS].contains(&&*file.path);
+                let is_runbook = [RUNBOOKS, SALES, VARIANTS].contains(&&*file.path);
                 let reused = block.iter().filter(|line| is_runbook && reuses_name(line));
                 let all = mistakes(&block).chain(reused.map(|_| "give new files unique names"));
                 found.extend(all.map(|fix| format!("{}:{number}: {fix}", file.path)));

@@ -54,7 +54,8 @@ pub(super) const LICENSES: &str = "share/licenses/rowen/";
 const MANUAL: &str = "share/doc/rowen/";
 
 /// The guides that operators also find directly in `share/doc/rowen`.
-const LINKED_GUIDES: &str = "backups deployment doctor emergencies monitoring operations replace-ca scheduler-emergencies security site-emergencies";
+const LINKED_GUIDES: &str =
+    "backups deployment emergencies health monitoring operations sales-emergencies security";
 
 /// Writes the directory `usr` in `stage`.
 pub(super) fn write(binary: &Binary, stage: &Path) -> anyhow::Result<()> {

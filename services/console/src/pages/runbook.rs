@@ -6,10 +6,9 @@ use tonic::Status;
 
 use crate::visit::{Page, Result, Visit};
 
-const GUIDES: [(&str, &str); 3] = [
+const GUIDES: [(&str, &str); 2] = [
     ("emergencies.md", include_str!("../../../../docs/guides/emergencies.md")),
-    ("site-emergencies.md", include_str!("../../../../docs/guides/site-emergencies.md")),
-    ("scheduler-emergencies.md", include_str!("../../../../docs/guides/scheduler-emergencies.md")),
+    ("sales-emergencies.md", include_str!("../../../../docs/guides/sales-emergencies.md")),
 ];
 
 pub(super) async fn show(_: &Visit, name: &str) -> Result<Page> {
