@@ -3,9 +3,8 @@
 #
 # Install llama.cpp, for example from conda-forge. Then run these commands from the repository root:
 #   python3 -m venv /tmp/smollm && /tmp/smollm/bin/pip install -r examples/smollm/requirements.txt
-#   rowen filler deploy examples/smollm/filler.yaml \
+#   rowen filler deploy examples/smollm/filler.yaml --set 'serve.teams=["*"]' \
 #     --set env.PYTHON=/tmp/smollm/bin/python --set env.LLAMA_SERVER="$(command -v llama-server)"
-#   rowen model price smollm2 --input 0.10 --output 0.40
 # Clients call the model `smollm2` through a gateway, with a key from `rowen key create`.
 name: smollm
 model: SmolLM2-135M-Instruct

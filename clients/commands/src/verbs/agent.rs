@@ -120,7 +120,7 @@ pub(crate) struct AgentArgs {
     no_cgroup: bool,
     /// Bind each task to CPUs near its GPUs, and honor `srun --cpu-bind` [default: tasks can run on all CPUs]
     ///
-    /// Requires the cpuset cgroup controller. See docs/guides/binding.md.
+    /// Requires the cpuset cgroup controller. See docs/guides/steps.md.
     #[arg(long, env = "ROWEN_AGENT_CPUSETS", value_parser = clap::builder::BoolishValueParser::new())]
     cpusets: bool,
     /// Run tasks in this systemd scope, which the agent creates [default: below the agent's cgroup]
