@@ -16,8 +16,11 @@ Each row of `figures.csv` describes one number:
 
 `tables.txt` has a template for each table, after a line `[TABLE]`. `{BENCHMARK.NAME}` stands for a value, and
 `{BENCHMARK.NAME target}` for its target. `{BENCHMARK.NAME ±}` is a signed difference without its unit, followed by the
-standard error BENCHMARK.NAME_error. A page includes the table between the lines `<!-- generated: TABLE -->` and
-`<!-- end -->`. The table `missed-targets` has no template, and is generated from `results.csv`.
+standard error BENCHMARK.NAME_error. `{PATTERN range}` is the lowest and highest of the differences whose names match
+a shell pattern. A page includes the table between the lines `<!-- generated: TABLE -->` and `<!-- end -->`. The table
+`missed-targets` has no template, and is generated from `results.csv`.
+
+Each table names the release, commit and machine of its figures. The README's tables name only the release.
 """
 
 import argparse
@@ -26,6 +29,8 @@ import os
 import re
 import subprocess
 import sys
+from fnmatch import fnmatchcase
+from functools import partial
 from pathlib import Path
 
 sys.dont_write_bytecode = True
@@ -44,7 +49,7 @@ from dev.benches.compare import (  # noqa: E402
 )
 
 BLOCK = re.compile(r"^<!-- generated: (\S+) -->\n(?:(?!<!--).*\n)*<!-- end -->$", re.M)
-PLACEHOLDER = re.compile(r"\{(.*?)( target| ±)?\}")
+PLACEHOLDER = re.compile(r"\{(.*?)( target| ±| range)?\}")
 RELEASE = re.compile(r"\d+\.\d+\.\d+(-dev)?")
 SECONDS = {"s": 1, "ms": 1e-3, "µs": 1e-6}
 PICKS = {"max": max, "min": min}
@@ -71,9 +76,23 @@ def quantity(value: float, unit: str) -> str:
     return {"$": f"${number}", "%": f"{number}%", "×": f"{number}×", "": number}.get(unit, f"{number} {unit}")
 
 
-def origin(figure: Row) -> str:
+def signed(value: float) -> str:
+    return f"{value:+z.1f}".replace("-", "−")
+
+
+def matching(pattern: str, figures: Figures) -> list[Row]:
+    """Returns the measured figures whose names match a shell pattern."""
+    found = [figure for name, figure in figures.items() if fnmatchcase(name, pattern)]
+    if not found:
+        raise Failure(f"tables.txt: {pattern} matches no figure")
+    return [figure for figure in found if figure["value"]]
+
+
+def origin(figure: Row, release_only: bool) -> str:
     if not RELEASE.fullmatch(figure["release"]):
         raise Failure(f"figures.csv: {figure['benchmark']}.{figure['name']} has a value, but no valid release")
+    if release_only:
+        return figure["release"]
     commit = re.sub(r"^\w+", r"`\g<0>`", figure["commit"])
     return f"{figure['release']} ({commit}, {figure['machine']})"
 
@@ -117,25 +136,31 @@ def missed_targets(figures: Figures, targets: Targets) -> str:
     return "\n".join(lines)
 
 
-def render(template: str, figures: Figures, targets: Targets) -> str:
-    """Fills in a table. Its release and machine go into a caption, or into a column if they differ between rows."""
+def render(template: str, figures: Figures, targets: Targets, release_only: bool) -> str:
+    """Fills in a table. Its origin goes into a caption, or into a column if it has commits and differs between rows."""
 
     def cell(match: re.Match[str]) -> str:
         name, form = match.groups()
+        if form == " range":
+            values = [float(figure["value"]) for figure in matching(name, figures)]
+            return f"{signed(min(values))} to {signed(max(values))}" if values else "–"
         is_target, error = form == " target", figures.get(f"{name}_error")
         if name not in (targets if is_target else figures) or (form == " ±" and not error):
             raise Failure(f"tables.txt: {match[0]} is not defined")
         value = targets[name]["target"] if is_target else figures[name]["value"]
         if value and error and form == " ±":
-            return f"{float(value):+z.1f} ± {float(error['value']):.1f}".replace("-", "−")
+            return f"{signed(float(value))} ± {float(error['value']):.1f}"
         return quantity(float(value), figures[name]["unit"]) if value else "–"
 
-    def origins(line: str) -> str:
-        used = [figures[name] for name, form in PLACEHOLDER.findall(line) if form != " target"]
-        return " and ".join(dict.fromkeys(origin(figure) for figure in used if figure["value"]))
+    def origins(text: str) -> str:
+        names = [name for name, form in PLACEHOLDER.findall(text) if form != " target"]
+        used = [figure for name in names for figure in matching(name, figures)]
+        return " and ".join(dict.fromkeys(origin(figure, release_only) for figure in used))
 
     table = PLACEHOLDER.sub(cell, template)
-    by_row = [origins(line) for line in template.splitlines()[2:]]
+    by_row = [origins(template)] if release_only else [origins(line) for line in template.splitlines()[2:]]
+    if release_only and not any(by_row):
+        return table
     if len(distinct := set(by_row) - {""}) == 1:
         return f"{table}\n\nMeasured with Rowen {distinct.pop()}."
     column = [" Measured with |", "---|", *(f" {text or '–'} |" for text in by_row)]
@@ -149,16 +174,17 @@ def outdated_pages(root: Path, figures: Figures) -> dict[Path, str]:
     templates = dict(zip(parts[1::2], parts[2::2])) | {"missed-targets": missed_targets(figures, targets)}
     unused = set(templates)
 
-    def block(match: re.Match[str]) -> str:
+    def block(match: re.Match[str], release_only: bool) -> str:
         if (name := match[1]) not in templates:
             raise Failure(f"tables.txt has no table {name}")
         unused.discard(name)
-        return f"<!-- generated: {name} -->\n{render(templates[name].strip(), figures, targets)}\n<!-- end -->"
+        table = render(templates[name].strip(), figures, targets, release_only)
+        return f"<!-- generated: {name} -->\n{table}\n<!-- end -->"
 
     pages = {}
     for path in sorted([*root.glob("*.md"), *root.glob("docs/**/*.md")]):
         old = path.read_text()
-        new, count = BLOCK.subn(block, old)
+        new, count = BLOCK.subn(partial(block, release_only=path == root / "README.md"), old)
         if count != len(re.findall("^<!-- generated:", old, re.M)):
             raise Failure(f"{path.relative_to(root)}: a generated table lacks its `<!-- end -->` line")
         if new != old:

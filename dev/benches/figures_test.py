@@ -14,9 +14,10 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 from dev.benches.compare_test import figure, report  # noqa: E402
 from dev.benches.figures import quantity  # noqa: E402
 
-PAGE, FIGURES = "README.md", "dev/benches/figures.csv"
+README, PAGE, FIGURES = "README.md", "docs/page.md", "dev/benches/figures.csv"
 RESULTS, TABLES = "dev/benches/results.csv", "dev/benches/tables.txt"
 FILES = {
+    README: "Prose.\n",
     PAGE: "<!-- generated: times -->\n<!-- end -->\nProse.\n<!-- generated: missed-targets -->\n<!-- end -->\n",
     FIGURES: """benchmark,name,figure,case,measure,pick,unit,value,release,commit,machine
 bench,slowest,time,.*,value,max,ms,4,1.0.0-dev,aaaaaaaa,old
@@ -64,6 +65,23 @@ class FiguresTest(unittest.TestCase):
         expected = "| Build | 3 min 20 s |\n\nMeasured with Rowen 1.0.0-dev (`aaaaaaaa`, old).\n<!-- end -->\nProse.\n"
         self.assertIn(expected, self.read(PAGE))
 
+    def test_the_readme_names_only_the_releases(self) -> None:
+        (self.root / README).write_text("<!-- generated: times -->\n<!-- end -->\n")
+        self.call("write")
+        self.assertIn("| Build | 3 min 20 s |\n\nMeasured with Rowen 1.0.0-dev.\n<!-- end -->", self.read(README))
+        self.call("set", *ORIGIN, "build.demo=1")
+        self.assertIn("| Build | 1 s |\n\nMeasured with Rowen 1.0.0-dev and 1.0.0.\n<!-- end -->", self.read(README))
+        self.assertIn("`bbbbbbbb`", self.read(PAGE))
+
+    def test_a_range_covers_the_measured_figures_that_match(self) -> None:
+        (self.root / TABLES).write_text(FILES[TABLES].replace("{build.demo}", "{trace-?.gain range}"))
+        self.call("write", error="matches no figure")
+        (self.root / FIGURES).write_text(FILES[FIGURES] + "".join(f"trace-{n},gain,,,,,,,,,\n" for n in (1, 2, 3, 10)))
+        self.call("set", *ORIGIN, "trace-10.gain=9")
+        self.assertIn("| Build | – |", self.read(PAGE))
+        self.call("set", *ORIGIN, "trace-1.gain=4", "trace-3.gain=-0.2")
+        self.assertIn("| Build | −0.2 to +4.0 | 1.0.0 (`bbbbbbbb`, new, 2 cores) |", self.read(PAGE))
+
     def test_a_regression_is_published_and_keeps_the_baseline(self) -> None:
         self.record(report(figure(30, peer="etcd", peer_value=8), figure(20, peer="etcd", peer_value=7)))
         self.assertIn("| Bench | 30 ms, 7 ms | 1.0.0 (`bbbbbbbb`, new, 2 cores) |", self.read(PAGE))
@@ -100,14 +118,14 @@ class FiguresTest(unittest.TestCase):
 
     def test_the_check_fails_after_an_edit(self) -> None:
         for name, old, new, error in [
-            (PAGE, "4 ms", "3 ms", "README.md differ"),
+            (PAGE, "4 ms", "3 ms", "page.md differ"),
             (PAGE, "<!-- end -->\nProse", "Prose", "lacks its"),
             (PAGE, "<!-- generated: times -->", "", "no page includes"),
             (PAGE, "times", "rates", "no table rates"),
-            (FIGURES, "old", "other", "README.md differ"),
+            (FIGURES, "old", "other", "page.md differ"),
             (FIGURES, "1.0.0-dev", "", "no valid release"),
             (FIGURES, "peer", "slowest", "same name"),
-            (RESULTS, ",5,", ",3,", "README.md differ"),
+            (RESULTS, ",5,", ",3,", "page.md differ"),
             (RESULTS, ".*", "small", "a target needs"),
             (TABLES, "build.demo", "build.tests", "not defined"),
         ]:
