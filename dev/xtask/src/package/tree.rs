@@ -14,7 +14,7 @@ use crate::repo;
 
 /// Each file or directory of the repository, and its destination. A destination that ends with a slash is the directory
 /// that receives it.
-const FILES: [(&str, &str); 32] = [
+const FILES: [(&str, &str); 31] = [
     ("deploy/systemd/rowen.service", "lib/systemd/system/"),
     ("deploy/systemd/rowen-agent.service", "lib/systemd/system/"),
     ("deploy/systemd/rowen-gateway.service", "lib/systemd/system/"),
@@ -38,7 +38,6 @@ const FILES: [(&str, &str); 32] = [
     ("ARCHITECTURE.md", MANUAL),
     ("CONTRIBUTING.md", MANUAL),
     ("CHANGELOG.md", MANUAL),
-    ("CHANGELOG-0.4.0.md", MANUAL),
     ("SECURITY.md", MANUAL),
     ("docs", MANUAL),
     ("examples", MANUAL),
