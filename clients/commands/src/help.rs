@@ -7,20 +7,21 @@ use clap::{Command, CommandFactory as _};
 
 use crate::args::RowenArgs;
 
-/// Each heading with its commands, in display order.
-const GROUPS: [(&str, &str); 7] = [
+/// Each heading with its commands, in the manual's order of readers. The first group fits on one screen.
+const GROUPS: [(&str, &str); 8] = [
+    ("Researcher commands", "submit run queue why logs cancel job exec port-forward cp secret report"),
     (
-        "Job commands",
-        "submit plan queue why logs cancel job report team secret checkpoint heartbeat",
+        "More researcher commands",
+        "plan step ssh-proxy checkpoint heartbeat model key console login logout whoami context",
     ),
-    ("Commands inside jobs", "run exec step port-forward cp ssh-proxy"),
-    ("Buyer commands", "offers quote lease model key member invoice usage tenant"),
     (
         "Operator commands",
-        "status node health doctor fabric import filler calendar power whatif cluster serve agent login-node gateway guest debug replay",
+        "status team node health doctor fabric filler calendar power whatif cluster import debug replay",
     ),
-    ("Seller commands", "inventory market price buyer"),
-    ("Access commands", "context login logout console whoami cert token join-token user audit"),
+    ("Operator commands for access", "cert token join-token user tenant audit"),
+    ("Operator commands that run services", "serve agent login-node gateway guest"),
+    ("Seller commands", "inventory market price buyer invoice usage"),
+    ("Buyer commands", "offers quote lease member"),
     ("Other commands", "dev demo slurm sim bench schema completion version"),
 ];
 
@@ -71,6 +72,13 @@ mod tests {
             let expected = usize::from(!command.is_hide_set());
             assert_eq!(help.matches(&entry).count(), expected, "{entry}:\n{help}");
         }
+    }
+
+    #[test]
+    fn the_first_screen_has_a_researchers_twelve_commands() {
+        let help = grouped().term_width(100).render_help().to_string();
+        let first = help.lines().take(24).take_while(|line| *line != "More researcher commands:");
+        assert_eq!(first.filter(|line| line.starts_with("  ")).count(), 12, "{help}");
     }
 
     #[test]

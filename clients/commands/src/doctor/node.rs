@@ -45,6 +45,7 @@ pub(crate) fn check(machine: &Machine) -> NodeReport {
             system::pmix(machine),
             system::container_runtime(machine, &settings),
         ],
+        Vec::from_iter(system::slow_start(aws_lc_rs::try_fips_cpu_jitter_entropy().is_ok())),
         settings.findings(),
         super::new_defaults::of_machine(&gateways::flags(machine)),
     ]

@@ -24,7 +24,7 @@ pub(crate) enum ModelVerb {
     List(WatchArgs),
     /// Set a model's prices, in dollars per million tokens.
     ///
-    /// Gateways serve only models that have a price. A price can be 0. The new prices replace all previous prices of
+    /// Buyers can call only models that have a price. A price can be 0. The new prices replace all previous prices of
     /// the model, including its cached price and flex discount.
     #[command(after_help = "Example:\n  rowen model price smollm2 --input 0.10 --output 0.40")]
     Price(TokenPriceArgs),

@@ -1,4 +1,4 @@
-//! Checks the settings of the kernel and of systemd that tasks depend on, and the container runtime.
+//! Checks the settings of the kernel and of systemd that tasks depend on, the container runtime, and the build.
 
 use rowen_agent::container::Runtime;
 
@@ -14,6 +14,16 @@ const RUNTIMES: [(&str, &[&str]); 3] = [
     ("apptainer", &["apptainer"]),
     ("podman", &["podman", "crun", "unshare"]),
 ];
+
+/// A build without the repository's Cargo settings measures CPU jitter to seed its first TLS handshake.
+pub(super) fn slow_start(uses_cpu_jitter: bool) -> Option<Finding> {
+    uses_cpu_jitter.then(|| {
+        Check("build").warning(
+            "this binary seeds random numbers from CPU jitter, which delays every command that uses TLS",
+            "Install it again with `AWS_LC_SYS_NO_JITTER_ENTROPY=1 cargo install --locked --force --git URL rowen`.",
+        )
+    })
+}
 
 /// Tasks inherit the agent's limit. Without the unit, the agent is assumed to start from a shell like this one.
 pub(super) fn memlock(machine: &Machine) -> Finding {

@@ -395,3 +395,10 @@ fn gateways_that_will_refuse_plain_http_are_named() {
         "process 800",
     )]);
 }
+
+#[test]
+fn only_a_build_without_the_repositorys_settings_is_reported() {
+    assert!(super::system::slow_start(true).is_some());
+    let is_disabled = option_env!("AWS_LC_SYS_NO_JITTER_ENTROPY") == Some("1");
+    assert!(!is_disabled || aws_lc_rs::try_fips_cpu_jitter_entropy().is_err());
+}
