@@ -310,6 +310,18 @@ def test_an_alias_is_shown_has_no_price_of_its_own_and_names_the_keys_that_it_st
     operator.send("Confirm")
 
 
+def test_the_price_form_asks_again_if_the_price_has_changed_meanwhile(new_tab, shop):
+    operator = new_tab(shop)
+    shop.run("model", "price", "edited", "--input", "1", "--output", "2")
+    operator.open("prices/model")
+    operator.send("Save", {"Model": "edited", "Input": "3", "Output": "4"})
+    operator.shows("main", "replace the current price of $1.00 per million input")
+    shop.run("model", "price", "edited", "--input", "5", "--output", "6")
+    operator.send("Confirm")
+    operator.shows("main", "replace the current price of $5.00 per million input")
+    shop.run("model", "price", "edited", "--withdraw")
+
+
 def test_the_job_form_names_the_hourly_price(new_tab, shop):
     tab = buyer(new_tab, shop, "hourly")
     tab.open("submit")

@@ -16,8 +16,7 @@ use crate::{
 const SHOWN: usize = 100;
 
 pub(super) async fn list(visit: &Visit) -> Result<Page> {
-    let book =
-        visit.call.market().list_prices(v1::ListPricesRequest { all: false }).await?.into_inner();
+    let book = book(visit).await?;
     let from = |state: &str, unix_ms| {
         if state == "coming" {
             time(unix_ms)
@@ -52,6 +51,20 @@ pub(super) async fn list(visit: &Visit) -> Result<Page> {
         }))
     };
     Ok(Page::live("Prices", body))
+}
+
+async fn book(visit: &Visit) -> Result<v1::ListPricesResponse> {
+    Ok(visit.call.market().list_prices(v1::ListPricesRequest { all: false }).await?.into_inner())
+}
+
+fn token_amounts(price: &v1::TokenPrice) -> String {
+    let [input, cached, output] =
+        [price.input_micros, price.cached_micros, price.output_micros].map(words::money);
+    format!(
+        "{input} per million input, {cached} per million cached and {output} per million output tokens of {}, less {} for batch and flex",
+        price.model,
+        percent(price.flex_discount_basis_points)
+    )
 }
 
 pub(super) fn percent(basis_points: u32) -> String {
@@ -162,6 +175,16 @@ pub(super) async fn of_gpus(visit: &Visit) -> Result<Reply> {
                     ),
                 });
             }
+            // Someone else may have changed the price since the form was opened.
+            let product_of = |it: &v1::Price| {
+                (it.gpu_model.clone(), it.kind.clone(), it.site.clone(), it.notice_ms, it.hours)
+            };
+            let mut old = book(visit).await?.prices;
+            old.retain(|old| old.state != "coming" && product_of(old) == product_of(&price));
+            effects.extend(old.iter().map(|old| {
+                let terms = [vec![words::money(old.gpu_hour_micros)], self::discounts(old)].concat();
+                format!("replace the current price of {}", terms.join(", "))
+            }));
             effects.extend(request.void_quotes.then(|| "invalidate its earlier quotes".to_owned()));
             review(visit, Kind::SetPrice(request.clone()), effects).await?;
             visit.call.market().set_price(request).await?;
@@ -188,11 +211,14 @@ pub(super) async fn of_model(visit: &Visit) -> Result<Reply> {
         let is_used = |name: &str| visit.field("withdraw").is_empty() || ["withdraw", "from"].contains(&name);
         let request = rowen_spec::requests::from_form::<TokenPriceRequest>(&|name| if is_used(name) { form.change(visit, name) } else { String::new() });
         let price = request?.price(visit.field("model"))?;
-        let [input, cached, output] = [price.input_micros, price.cached_micros, price.output_micros].map(words::money);
-        let effects = vec![match price.is_withdrawn {
+        let mut effects = vec![match price.is_withdrawn {
             true => format!("reject all requests for {}, {}", price.model, starting(visit, price.from_unix_ms)),
-            false => format!("bill all keys {input} per million input, {cached} per million cached and {output} per million output tokens of {}, less {} for batch and flex, {}", price.model, percent(price.flex_discount_basis_points), starting(visit, price.from_unix_ms)),
+            false => format!("bill all keys {}, {}", token_amounts(&price), starting(visit, price.from_unix_ms)),
         }];
+        // Someone else may have changed the price since the form was opened.
+        let mut old = book(visit).await?.token_prices;
+        old.retain(|old| old.model == price.model && old.state != "coming" && !old.is_withdrawn);
+        effects.extend(old.iter().map(|old| format!("replace the current price of {}", token_amounts(old))));
         let request = v1::SetTokenPriceRequest { request: visit.call.request.clone(), price: Some(price) };
         review(visit, Kind::SetTokenPrice(request.clone()), effects).await?;
         visit.call.models().set_token_price(request).await?;
