@@ -86,6 +86,7 @@ pub struct Client {
     tried: Vec<String>,
 }
 
+#[derive(Clone)]
 struct Open {
     addr: String,
     channel: Channel,
@@ -119,6 +120,19 @@ impl Client {
         let options =
             Options { addrs: self.addrs.clone(), tls: self.tls.clone(), ..Options::default() };
         Client { headers: self.headers.clone().stale(), ..Client::new(options) }
+    }
+
+    /// Clients for reads that run at the same time as this client's, on its connection.
+    pub async fn readers<const N: usize>(&mut self) -> [Client; N] {
+        // Each call reports or retries a failure to connect.
+        let _ = timeout_at(Instant::now() + FIRST_TRY, self.connected()).await;
+        std::array::from_fn(|_| Client {
+            open: self.open.clone(),
+            headers: self.headers.clone(),
+            tls: self.tls.clone(),
+            connector: self.connector.clone(),
+            ..Client::new(Options { addrs: self.addrs.clone(), ..Options::default() })
+        })
     }
 
     /// Calls `callback` with the log index of each response that reports one.
@@ -285,7 +299,9 @@ impl Client {
     where
         F: Future<Output = Result<Response<T>, Status>> + Send + 'static,
     {
-        self.checks_release = !self.is_supported && released::has_settings(&request);
+        // No old replica admits a login node.
+        self.checks_release =
+            !self.is_supported && !self.uses_login_node() && released::has_settings(&request);
         let answer = self.retry_boxed(
             patience,
             Box::new(move |channel| {

@@ -2,6 +2,8 @@
 //!
 //! Each subcommand's arguments are defined in `verbs`, next to its implementation.
 
+pub(crate) mod everyday;
+
 use clap::{Parser, Subcommand};
 
 use crate::global::GlobalArgs;

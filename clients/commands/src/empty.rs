@@ -6,11 +6,16 @@ use std::ffi::OsString;
 
 use clap::{Arg, CommandFactory as _, FromArgMatches as _, error::ErrorKind, parser::ValueSource};
 
-use crate::args::RowenArgs;
+use crate::args::{RowenArgs, everyday};
 
 /// Parses a command line, and rejects its empty values and its counts with a sign.
 pub(crate) fn parse(words: impl IntoIterator<Item = OsString>) -> Result<RowenArgs, clap::Error> {
-    let mut command = RowenArgs::command();
+    let words = Vec::from_iter(words);
+    let quick = everyday::parser(&words).and_then(|command| parse_with(command, &words).ok());
+    quick.map_or_else(|| parse_with(RowenArgs::command(), &words), Ok)
+}
+
+fn parse_with(mut command: clap::Command, words: &[OsString]) -> Result<RowenArgs, clap::Error> {
     let mut matches = command.try_get_matches_from_mut(words)?;
     rowen_terminal::reject_empty(&command, &matches, may_be_empty)?;
     rowen_spec::reject_signed_counts(&command, &matches)

@@ -9,7 +9,10 @@ use crate::args::RowenArgs;
 
 /// Each heading with its commands, in the manual's order of readers. The first group fits on one screen.
 const GROUPS: [(&str, &str); 8] = [
-    ("Researcher commands", "submit run queue why logs cancel job exec port-forward cp secret report"),
+    (
+        "Researcher commands",
+        "submit run queue why logs cancel job exec port-forward cp secret report",
+    ),
     (
         "More researcher commands",
         "plan step ssh-proxy checkpoint heartbeat model key console login logout whoami context",

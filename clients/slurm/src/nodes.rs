@@ -57,14 +57,20 @@ pub(crate) fn gres(model: &str, gpus: usize) -> String {
 
 impl Cluster {
     pub(crate) async fn fetch(client: &mut Client) -> Result<Cluster, CallError> {
-        let nodes = match client.list_nodes(Default::default()).await {
+        let [mut for_fabric, mut for_queues, mut for_jobs] = client.readers().await;
+        let (nodes, fabric, queues, used) = tokio::join!(
+            client.list_nodes(Default::default()),
+            for_fabric.get_fabric(Default::default()),
+            for_queues.list_queues(Default::default()),
+            host_usage(&mut for_jobs),
+        );
+        let nodes = match nodes {
             Err(CallError::Refused { status }) if status.code() == Code::PermissionDenied => {
                 return Cluster::summary(client).await;
             }
             nodes => nodes?.nodes,
         };
-        let fabric = client.get_fabric(Default::default()).await?.fabric.unwrap_or_default();
-        let queues = client.list_queues(Default::default()).await?.queues;
+        let (fabric, queues) = (fabric?.fabric.unwrap_or_default(), queues?.queues);
         let mut pools: Vec<(String, Vec<&LabelRule>)> = queues
             .iter()
             .filter_map(|queue| queue.spec.as_ref())
@@ -73,7 +79,7 @@ impl Cluster {
         if pools.is_empty() {
             pools.push((DEFAULT_PARTITION.to_owned(), Vec::new()));
         }
-        let mut used = host_usage(client).await?;
+        let mut used = used?;
         let nodes: BTreeMap<&str, &Node> =
             nodes.iter().map(|node| (node.name.as_str(), node)).collect();
         let machine = |mut record: FabricNode| {

@@ -2,7 +2,6 @@
 //!
 //! All formats produce the same tree, so they share the same types and error messages.
 
-use std::cell::LazyCell;
 use std::{io, path::Path};
 
 use rowen_api::v1::DescribeQueuesResponse;
@@ -211,14 +210,14 @@ impl Source {
         kind: Kind,
     ) -> Result<T, FileError> {
         // Building the schema would double the work of `sbatch`, whose tree Rowen has generated itself.
-        let schema = LazyCell::new(|| Schema::of::<T>(kind));
+        let schema = || Schema::of::<T>(kind);
         let is_generated = self.script.is_some() && self.set.is_empty();
-        if !is_generated && let Some(path) = schema.list_for_table(&self.tree) {
+        if !is_generated && let Some(path) = schema().list_for_table(&self.tree) {
             return Err(
                 self.error(vec![Problem::new(path, "expected a table of keys, found a list")])
             );
         }
-        self.decode_with(|path, message| explain::problem(path, message, Some(&schema)))
+        self.decode_with(|path, message| explain::problem(path, message, Some(schema())))
     }
 
     fn decode_with<T: DeserializeOwned>(
@@ -245,9 +244,9 @@ impl Source {
     }
 
     /// The warnings for a valid job.
-    pub(crate) fn job_notes(&self, schema: impl FnOnce() -> Schema) -> Vec<Problem> {
+    pub(crate) fn job_notes(&self, schema: impl FnOnce() -> &'static Schema) -> Vec<Problem> {
         let Some(script) = &self.script else {
-            return self.file_notes(&schema(), &["working_dir", "output", "error"]);
+            return self.file_notes(schema(), &["working_dir", "output", "error"]);
         };
         let mut found = Vec::new();
         lints::lookalikes(&self.tree, "", &mut found);

@@ -56,7 +56,7 @@ fn is_shared(spec: &JobSpec, file: &str) -> bool {
 
 /// The warnings for a valid filler, one line each.
 pub fn review_filler(source: &Source) -> Vec<String> {
-    source.with_name(&source.file_notes(&Schema::of::<FillerFile>(Kind::Filler), &["working_dir"]))
+    source.with_name(&source.file_notes(Schema::of::<FillerFile>(Kind::Filler), &["working_dir"]))
 }
 
 #[cfg(test)]

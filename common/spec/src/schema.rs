@@ -1,5 +1,7 @@
 //! Looks up a file's valid keys in its schema, for error messages about invalid keys.
 
+use std::sync::OnceLock;
+
 use schemars::{JsonSchema, generate::SchemaSettings};
 use serde_json::Value;
 
@@ -12,10 +14,13 @@ pub(super) struct Schema {
 }
 
 impl Schema {
-    /// Derived from the type that reads such files.
-    pub(super) fn of<T: JsonSchema>(kind: Kind) -> Schema {
-        let generator = SchemaSettings::draft2020_12().into_generator();
-        Schema { kind, root: generator.into_root_schema_for::<T>().to_value() }
+    /// Derived from the type that reads such files, once: that takes longer than all else in a REST submission.
+    pub(super) fn of<T: JsonSchema>(kind: Kind) -> &'static Schema {
+        static BY_KIND: [OnceLock<Schema>; 4] = [const { OnceLock::new() }; 4];
+        BY_KIND[kind as usize].get_or_init(|| {
+            let generator = SchemaSettings::draft2020_12().into_generator();
+            Schema { kind, root: generator.into_root_schema_for::<T>().to_value() }
+        })
     }
 
     /// The dotted paths of all keys.

@@ -13,7 +13,7 @@ pub fn schema(kind: Kind) -> Value {
         Kind::Fabric => Schema::of::<Inventory>(kind),
         Kind::Health => Schema::of::<HealthFile>(kind),
     };
-    schema.root
+    schema.root.clone()
 }
 
 #[cfg(test)]

@@ -12,8 +12,8 @@ from dataclasses import dataclass
 from dev.benches.everyday.installation import NODE, USER, Installation
 from dev.testbed import check
 
-# The jobs that are submitted together, run, and are then canceled.
-WAVE_JOBS = 10_000
+# The jobs that are submitted and then canceled together. To save time, only the last of these waves runs.
+WAVE_JOBS = 24_500
 SUBMITTERS = 16
 
 
@@ -89,14 +89,18 @@ def populate(cluster: Installation, size: Size) -> str:
         with ThreadPoolExecutor(SUBMITTERS) as pool:
             list(pool.map(as_user, range(size.users)))
 
-    def has_no_jobs(*states: str) -> bool:
-        return not cluster.json("queue", *states)["jobs"]
+    def has_no_job(query: str = "") -> bool:
+        with closing(Api(cluster, tokens[0])) as api:
+            return not json.loads(api.send(f"/v1/jobs?limit=1{query}"))["jobs"]
 
-    for done in range(0, size.finished_jobs, WAVE_JOBS):
-        submit("wave", min(WAVE_JOBS, size.finished_jobs - done))
-        cluster.until("the jobs have started", lambda: has_no_jobs("--state", "queued"))
-        cluster.run("cancel", "--name", "wave")
-        cluster.until("the jobs have ended", has_no_jobs)
+    for left in range(size.finished_jobs, 0, -WAVE_JOBS):
+        is_last = left <= WAVE_JOBS
+        submit("wave", min(WAVE_JOBS, left), hold=not is_last)
+        if is_last:
+            cluster.until("the jobs have started", lambda: has_no_job("&state=queued"))
+        for user in users:
+            cluster.run("cancel", "--user", user)
+        cluster.until("the jobs have ended", has_no_job)
     submit("train", size.active_jobs // 2, workers=2, resources={"gpus": 8, "gpu_model": "H100"}, time_limit="8h")
     submit("later", size.active_jobs // 2, hold=True)
     return tokens[0]

@@ -4,7 +4,6 @@ import os
 import shutil
 import subprocess
 import tempfile
-import time
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -27,7 +26,7 @@ class Shell:
 
     def run(self, script: str) -> str:
         done = subprocess.run(
-            ["sh", "-c", script],
+            ["bash", "-c", script],
             cwd=self.home,
             env={"HOME": str(self.home), "USER": USER, **self.env},
             user=UID,
@@ -36,16 +35,16 @@ class Shell:
             stdin=subprocess.DEVNULL,
             capture_output=True,
             text=True,
-            timeout=600,
+            timeout=120,
         )
         check(done.returncode == 0, f"`{script}` exited with {done.returncode}: {done.stderr}")
         return done.stdout.strip()
 
     def call_ms(self, command: str, calls: int) -> float:
-        """Returns the mean time of a command in a loop. The variable `i` counts the calls."""
-        began = time.monotonic()
-        self.run(f"for i in {' '.join(map(str, range(calls)))}; do {{ {command}; }} >/dev/null || exit; done")
-        return (time.monotonic() - began) * 1000 / calls
+        """Returns the mean time of a command in a loop."""
+        loop = f"for i in {{1..{calls}}}; do {{ {command}; }} >/dev/null || exit; done"
+        began, ended = map(float, self.run(f"began=$EPOCHREALTIME; {loop}; echo $began $EPOCHREALTIME").split())
+        return (ended - began) * 1000 / calls
 
 
 @contextmanager
@@ -66,7 +65,7 @@ def private_machine() -> Iterator[Path]:
 
 
 class Installation(Cluster):
-    command_s = wait_s = 600
+    command_s = wait_s = 120
 
     def __init__(self, directory: Path) -> None:
         super().__init__(directory, REPLICAS, tls=True)

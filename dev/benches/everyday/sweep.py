@@ -28,11 +28,10 @@ SIZES = {
     "large": Size(nodes=2_000, teams=500, users=50, finished_jobs=100_000, active_jobs=2_200),
 }
 CALLS = 7
-SUBMIT = "rowen submit --set hold=true --name new -- true; [ $? = 3 ]"
 ON_REAL_NODE = "--set resources.gpu_model=L4"
 # {waiting} and {finished} stand for jobs of the user.
 COMMANDS = {
-    "submit": SUBMIT,
+    "submit": "rowen submit --set hold=true -- true",
     "cancel": "read -r job <to-cancel && sed -i 1d to-cancel && rowen cancel $job",
     "run": f"rowen run {ON_REAL_NODE} -- true",
     "queue": "rowen queue",
@@ -43,7 +42,7 @@ COMMANDS = {
     "history": "rowen job history --me",
     "status": "rowen status",
     "nodes": "rowen node list",
-    "teams": "rowen team",
+    "teams": "rowen team list",
     "report": "rowen report --since 7d --by team",
     "sinfo": "sinfo",
     "squeue": "squeue",

@@ -91,6 +91,10 @@ fn explain_on(basis: &Basis<'_>, job: &Job) -> Explanation {
         JobState::Queued
             if !job.is_eligible() || job.spec.resources.is_cpu_only() || job.spec.is_extra() =>
         {
+            if let Some(why) = lasting_obstacle(basis, job) {
+                let summary = Summary::Waits(Wait { why, start: Start::Unknown });
+                return Explanation { summary, constraint: Some(Constraint::Fabric), ..base };
+            }
             let start_estimate_ms = match job.reason {
                 Note::Waits(Wait { why: Why::Begins { at_ms }, .. }) => Some(at_ms),
                 Note::Waits(Wait { why: Why::Failed { until_ms, .. }, .. }) => Some(until_ms),
@@ -119,6 +123,19 @@ fn explain_on(basis: &Basis<'_>, job: &Job) -> Explanation {
         }
         _ => base,
     }
+}
+
+/// Why a job that waits for its start time would not start then. The planner has not considered it yet.
+fn lasting_obstacle(basis: &Basis<'_>, job: &Job) -> Option<Why> {
+    let is_delayed = matches!(job.reason, Note::Waits(Wait { why: Why::Begins { .. }, .. }));
+    if !is_delayed || job.spec.resources.is_cpu_only() {
+        return None;
+    }
+    basis.unless_failed(|| {
+        let draft = &mut basis.cycle().trial.draft;
+        let candidate = draft.candidate(job);
+        request::never(draft, &candidate)
+    })?
 }
 
 fn holding(view: &Cluster, job: &Job, base: Explanation) -> Explanation {

@@ -297,6 +297,18 @@ fn the_best_match_is_a_domain_that_is_large_enough() {
 }
 
 #[test]
+fn why_promises_no_start_to_a_delayed_job_that_cannot_fit() {
+    let mut world = World::new("block a: n[1-2] x8");
+    for (workers, fits) in [(2, true), (3, false)] {
+        let mut spec = gang(workers, 8, None);
+        spec.control.begin_ms = Some(world.now_ms + 3_600_000);
+        let job = world.submit(spec);
+        world.settle();
+        assert_eq!(explain(&world.cluster, job).start_estimate_ms.is_some(), fits);
+    }
+}
+
+#[test]
 fn why_says_that_an_array_is_running() {
     let mut world = World::new("block a: n[1-2] x8");
     let id = world.submit(array("1-2"));

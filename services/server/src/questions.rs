@@ -11,8 +11,8 @@ use std::sync::{Arc, Mutex};
 use self::{job_index::JobIndex, last_plan::LastPlan, pool::Pool};
 use crate::{consensus::log::Log, goodput::recent::RecentGoodput};
 
-/// The violated invariants of the state at a log index.
-type Verified = (u64, Vec<String>);
+/// A log index, when its check began if the cluster is large, and the violated invariants of its state.
+type Verified = (u64, Option<std::time::Instant>, Vec<String>);
 
 pub(crate) struct Questions {
     log: Arc<Log>,

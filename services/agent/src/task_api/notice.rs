@@ -152,6 +152,8 @@ async fn serve(listener: tokio::net::TcpListener, routes: Router, relayed: Route
             sleep(LOOK).await; // For example, the process has run out of file descriptors.
             continue;
         };
+        // Otherwise a step's exit waits 40 ms for the client's delayed acknowledgement.
+        let _ = stream.set_nodelay(true);
         let (routes, relayed) = (routes.clone(), relayed.clone());
         let relay_seats = relay_seats.clone();
         tokio::spawn(async move {

@@ -182,7 +182,8 @@ pub(super) async fn of_gpus(visit: &Visit) -> Result<Reply> {
             let mut old = book(visit).await?.prices;
             old.retain(|old| old.state != "coming" && product_of(old) == product_of(&price));
             effects.extend(old.iter().map(|old| {
-                let terms = [vec![words::money(old.gpu_hour_micros)], self::discounts(old)].concat();
+                let terms =
+                    [vec![words::money(old.gpu_hour_micros)], self::discounts(old)].concat();
                 format!("replace the current price of {}", terms.join(", "))
             }));
             effects.extend(request.void_quotes.then(|| "invalidate its earlier quotes".to_owned()));
@@ -206,22 +207,46 @@ pub(super) async fn of_model(visit: &Visit) -> Result<Reply> {
     ];
     let form = Form::new("Model price", &["prices"], fields)
         .intro("Prices are in dollars per million tokens.");
-    form.run(visit, Box::pin(async {
-        // The form may still contain the prices of a model that is withdrawn.
-        let is_used = |name: &str| visit.field("withdraw").is_empty() || ["withdraw", "from"].contains(&name);
-        let request = rowen_spec::requests::from_form::<TokenPriceRequest>(&|name| if is_used(name) { form.change(visit, name) } else { String::new() });
-        let price = request?.price(visit.field("model"))?;
-        let mut effects = vec![match price.is_withdrawn {
-            true => format!("reject all requests for {}, {}", price.model, starting(visit, price.from_unix_ms)),
-            false => format!("bill all keys {}, {}", token_amounts(&price), starting(visit, price.from_unix_ms)),
-        }];
-        // Someone else may have changed the price since the form was opened.
-        let mut old = book(visit).await?.token_prices;
-        old.retain(|old| old.model == price.model && old.state != "coming" && !old.is_withdrawn);
-        effects.extend(old.iter().map(|old| format!("replace the current price of {}", token_amounts(old))));
-        let request = v1::SetTokenPriceRequest { request: visit.call.request.clone(), price: Some(price) };
-        review(visit, Kind::SetTokenPrice(request.clone()), effects).await?;
-        visit.call.models().set_token_price(request).await?;
-        form.done(&[])
-    })).await
+    form.run(
+        visit,
+        Box::pin(async {
+            // The form may still contain the prices of a model that is withdrawn.
+            let is_used = |name: &str| {
+                visit.field("withdraw").is_empty() || ["withdraw", "from"].contains(&name)
+            };
+            let request = rowen_spec::requests::from_form::<TokenPriceRequest>(&|name| {
+                if is_used(name) { form.change(visit, name) } else { String::new() }
+            });
+            let price = request?.price(visit.field("model"))?;
+            let mut effects = vec![match price.is_withdrawn {
+                true => format!(
+                    "reject all requests for {}, {}",
+                    price.model,
+                    starting(visit, price.from_unix_ms)
+                ),
+                false => format!(
+                    "bill all keys {}, {}",
+                    token_amounts(&price),
+                    starting(visit, price.from_unix_ms)
+                ),
+            }];
+            // Someone else may have changed the price since the form was opened.
+            let mut old = book(visit).await?.token_prices;
+            old.retain(|old| {
+                old.model == price.model && old.state != "coming" && !old.is_withdrawn
+            });
+            effects.extend(
+                old.iter()
+                    .map(|old| format!("replace the current price of {}", token_amounts(old))),
+            );
+            let request = v1::SetTokenPriceRequest {
+                request: visit.call.request.clone(),
+                price: Some(price),
+            };
+            review(visit, Kind::SetTokenPrice(request.clone()), effects).await?;
+            visit.call.models().set_token_price(request).await?;
+            form.done(&[])
+        }),
+    )
+    .await
 }

@@ -1,6 +1,9 @@
 //! The methods through which services hand questions to the pool.
 
-use std::sync::Arc;
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use rowen_placement::Basis;
 use rowen_state::{Cluster, scheduler::goodput::GoodputRow};
@@ -13,6 +16,8 @@ use crate::identity::principal::Principal;
 const SHARED: &str = "";
 /// Visiting this many rows takes about as long as handing the work to another thread.
 pub(crate) const FEW_ROWS: usize = 1_000;
+/// How long `rowen status` shows the last check of the invariants of a large cluster.
+const SLOW_CHECK_REUSE: Duration = Duration::from_secs(60);
 
 impl Questions {
     /// Runs `work` in the pool. All callers of a tenant share their lanes.
@@ -47,17 +52,27 @@ impl Questions {
         self.last_plan.basis(view)
     }
 
-    /// The violated invariants of a state that is at least as new as `view`.
-    pub(crate) async fn violations(&self, view: &Cluster) -> Result<Vec<String>, Status> {
+    /// The violated invariants of a state that is at least as new as `view`. With `may_be_old`, the result of a recent
+    /// slow check suffices.
+    pub(crate) async fn violations(
+        &self,
+        view: &Cluster,
+        may_be_old: bool,
+    ) -> Result<Vec<String>, Status> {
         let mut last = self.verified.clone().lock_owned().await;
-        if let Some((_, found)) = last.as_ref().filter(|(index, _)| *index >= view.applied()) {
+        if let Some((index, slow_at, found)) = last.as_ref()
+            && (*index >= view.applied()
+                || (may_be_old && slow_at.is_some_and(|at| at.elapsed() < SLOW_CHECK_REUSE)))
+        {
             return Ok(found.clone());
         }
         // The newest state also serves the callers that are waiting for the lock.
         let view = self.log.view();
         let verify = move || {
+            let began = Instant::now();
             let found = view.verify().iter().map(ToString::to_string).collect();
-            last.insert((view.applied(), found)).1.clone()
+            let slow_at = (view.jobs().len() + view.nodes().len() > FEW_ROWS).then_some(began);
+            last.insert((view.applied(), slow_at, found)).2.clone()
         };
         self.pool.run(SHARED, Cost::Long, verify).await
     }

@@ -47,7 +47,7 @@ impl v1::cluster_service_server::ClusterService for ClusterApi {
         let status = task::blocking(move || status(&server, &walked, of_state)).await;
         let mut status = status.map_err(|error| Status::internal(format!("status: {error}")))?;
         if !asked.skip_invariants {
-            status.violations = self.0.questions.violations(&view).await?;
+            status.violations = self.0.questions.violations(&view, asked.list_problems).await?;
         }
         if asked.list_problems {
             let problems = crate::problems::list(&self.0.monitor, &view).await;

@@ -68,6 +68,15 @@ async fn a_search_by_user_or_time_skips_the_other_jobs() {
         assert_eq!(ids, expected, "{user} since {since_ms} before {before_id}");
     }
 
+    for (before_id, expected) in [(0, &[8, 4][..]), (8, &[4])] {
+        let choice = Some(v1::JobChoice { ids: vec![4, 8, 1_000], ..Default::default() });
+        let request = v1::ListEndedJobsRequest { choice, before_id, ..Default::default() };
+        let answer =
+            JobApi(leader.clone()).list_ended_jobs(RunningReplica::authorized(request)).await;
+        let ids: Vec<u64> = answer.unwrap().into_inner().map(|job| job.unwrap().id).collect().await;
+        assert_eq!(ids, expected);
+    }
+
     let mut of_user = Candidates::new(archive, &view, 9, 0, &[&user]).unwrap();
     assert_eq!(
         (of_user.batch(&view).unwrap().0, of_user.is_empty()),

@@ -92,6 +92,11 @@ impl Choice {
         self.filters_by_name().then_some(NameSearch { prefix, matches })
     }
 
+    /// The jobs and arrays that were named, as the caller numbers them.
+    pub(super) fn ids(&self) -> &[u64] {
+        &self.asked.ids
+    }
+
     /// No job with a lower ID is selected. A tenant's number for a job never exceeds the job's ID.
     pub(super) fn lowest_id(&self) -> u64 {
         self.asked.ids.first().copied().unwrap_or(0)

@@ -20,6 +20,8 @@ use crate::{
 
 /// How many of its latest steps are listed for a job.
 const STEPS: u32 = 1_000;
+/// Looking up a tenant's number visits the jobs in the state, so more numbers than this are found by a search.
+const TENANT_IDS: usize = 100;
 
 /// One search. It goes from the newest id to older ones.
 pub(super) struct History {
@@ -28,6 +30,8 @@ pub(super) struct History {
     asked: v1::ListEndedJobsRequest,
     choice: Choice,
     candidates: Candidates,
+    /// The highest ID to list, until the named jobs have been looked up.
+    highest: Option<u64>,
     _permit: Permit,
 }
 
@@ -56,6 +60,7 @@ impl History {
             asked,
             choice,
             candidates,
+            highest: Some(highest),
             _permit,
         })
     }
@@ -98,6 +103,15 @@ impl History {
                 "this replica is still fetching part of its archive; use another replica, or try again later",
             )
         };
+        let named = self.choice.ids();
+        let is_lookup_cheaper = self.principal.tenant().is_none() || named.len() <= TENANT_IDS;
+        if let Some(highest) = self.highest.take()
+            && !named.is_empty()
+            && is_lookup_cheaper
+            && !has_gap
+        {
+            self.candidates.only(lookup::with_ended_tasks(archive, &seen, named)?, highest);
+        }
         let ((ids, are_consecutive), mut found, mut is_known) =
             (self.candidates.batch(&view)?, Vec::new(), false);
         if has_gap && !are_consecutive {

@@ -1,6 +1,8 @@
 //! Looks up jobs by number or name in the state and the archive. A job that the caller may not view is reported as not
 //! found.
 
+use std::collections::BTreeSet;
+
 use rowen_api::v1;
 use rowen_raft::Archive;
 use rowen_state::scheduler::jobs::JobState;
@@ -121,6 +123,30 @@ pub(super) fn cursor(archive: &Archive, seen: &Seen<'_>, number: u64) -> Result<
             Status::invalid_argument("cursor: is not valid; start again from the first page")
         }),
     }
+}
+
+/// The jobs that the caller knows by these numbers, and the ended tasks of those that are arrays.
+pub(super) fn with_ended_tasks(
+    archive: &Archive,
+    seen: &Seen<'_>,
+    numbers: &[u64],
+) -> Result<BTreeSet<JobId>, Status> {
+    let mut all = BTreeSet::new();
+    for &number in numbers {
+        let id = match seen.principal.tenant() {
+            Some(tenant) => numbered(archive, seen.view, tenant, number)?,
+            None => Some(JobId(number)),
+        };
+        let Some(id) = id else { continue };
+        all.insert(id);
+        let key = Cluster::task_key(id, 0);
+        for record in archive.scan(&key[..key.len() - size_of::<u32>()]).map_err(archive_status)? {
+            all.insert(
+                codec::decode(&record.map_err(archive_status)?.value).map_err(archive_status)?,
+            );
+        }
+    }
+    Ok(all)
 }
 
 /// A task of an array: its row, its record in the archive, or else what the array knows of it.

@@ -1,5 +1,7 @@
 //! Chooses the IDs that a search of the history has to read, newest first.
 
+use std::collections::BTreeSet;
+
 use rowen_raft::Archive;
 use rowen_state::{
     Cluster,
@@ -50,6 +52,13 @@ impl Candidates {
             all.list(archive, prefixes, all.next + 1..=highest)?;
         }
         Ok(all)
+    }
+
+    /// Keeps only these IDs. Call this before the first batch.
+    pub(crate) fn only(&mut self, ids: BTreeSet<JobId>, highest: u64) {
+        let ids = ids.into_iter().rev().filter(move |id| id.0 <= highest);
+        self.listed = Some(Box::new(ids.map(Ok)));
+        self.next = 0;
     }
 
     pub(crate) fn is_empty(&self) -> bool {
