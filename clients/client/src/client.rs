@@ -326,6 +326,7 @@ impl Client {
         self.tried.clear();
         loop {
             let answered = self.answered;
+            let mut is_redirected = false;
             let problem = match self.connected().await {
                 // A replica that is too busy to finish the TLS handshake still exists.
                 Err(error @ CallError::Unreachable { why: ConnectFailure::TimedOut, .. }) => error,
@@ -363,6 +364,8 @@ impl Client {
                         }
                         Ok(Err(status)) if may_pass(&status) => {
                             self.turn_away(&status);
+                            is_redirected = before.is_none()
+                                && rowen_api::leader(&status).is_some_and(|it| it == self.addrs[0]);
                             match self.check_tls(&addr, &status) {
                                 Err(error @ CallError::WantsTls { .. }) => return Err(error),
                                 Err(error) => error,
@@ -406,8 +409,11 @@ impl Client {
                 return Err(problem.after(patience));
             }
             before = Some(problem);
-            sleep(pause).await;
-            pause = (pause * 2).min(PAUSES.1);
+            // Most commands reach a follower first, which is no reason to wait.
+            if !is_redirected {
+                sleep(pause).await;
+                pause = (pause * 2).min(PAUSES.1);
+            }
         }
     }
 
@@ -603,6 +609,27 @@ mod tests {
         });
         assert_eq!(answer.await.unwrap(), 2);
         assert_eq!(client.open.unwrap().addr, addr(&other));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_followers_redirect_is_followed_without_a_pause() {
+        let listeners = [(); 2].map(|()| std::net::TcpListener::bind("127.0.0.1:0").unwrap());
+        let addrs = listeners.each_ref().map(|it| it.local_addr().unwrap().to_string());
+        // A paused clock does not advance while a blocking task runs, so connecting takes no time.
+        let (_keep, stop) = std::sync::mpsc::channel::<()>();
+        tokio::task::spawn_blocking(move || stop.recv_timeout(Duration::from_secs(2)));
+        let (began, asked) = (Instant::now(), Arc::new(AtomicU32::new(0)));
+        let mut client = client(&[&addrs[0]]);
+        let answer = client.call((asked, addrs[1].clone()), |_, (asked, leader)| async move {
+            if asked.fetch_add(1, Ordering::Relaxed) > 0 {
+                return Ok(Response::new(()));
+            }
+            let mut status = Status::unavailable("x");
+            status.metadata_mut().insert(rowen_api::LEADER_KEY, leader.parse().unwrap());
+            Err(status)
+        });
+        answer.await.unwrap();
+        assert_eq!((began.elapsed(), &client.open.unwrap().addr), (Duration::ZERO, &addrs[1]));
     }
 
     #[tokio::test]

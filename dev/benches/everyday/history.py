@@ -1,4 +1,4 @@
-"""Gives an installation simulated nodes, teams, a filler, finished jobs and a queue."""
+"""Gives an installation simulated nodes, teams, finished jobs and a queue."""
 
 import http.client
 import json
@@ -12,8 +12,10 @@ from dataclasses import dataclass
 from dev.benches.everyday.installation import NODE, USER, Installation
 from dev.testbed import check
 
-# The jobs that are submitted and then canceled together. To save time, only the last of these waves runs.
-WAVE_JOBS = 24_500
+# To save time, only this many of the finished jobs have run. The others were canceled while they were held.
+RUN_JOBS = 2_000
+# The held jobs that are submitted and then canceled together.
+WAVE_JOBS = 49_000
 SUBMITTERS = 16
 
 
@@ -61,7 +63,7 @@ def fabric(size: Size) -> dict[str, object]:
 
 
 @contextmanager
-def simulated_agents(cluster: Installation, size: Size) -> Iterator[None]:
+def _simulated_agents(cluster: Installation, size: Size) -> Iterator[None]:
     setup = {"servers": cluster.addresses, "nodes": size.nodes, "sites": 1, "authority": f"{cluster.directory}/tls"}
     # The agents stop when their input ends. Their reports are not needed, but must go to a pipe.
     words = ["sh", "-c", '"$0" bench agents | cat >/dev/null', cluster.binary]
@@ -71,8 +73,9 @@ def simulated_agents(cluster: Installation, size: Size) -> Iterator[None]:
         yield
 
 
-def populate(cluster: Installation, size: Size) -> str:
-    """Returns the token of the ordinary user, who owns an equal part of the jobs."""
+@contextmanager
+def populated(cluster: Installation, size: Size) -> Iterator[str]:
+    """Yields the token of the ordinary user, who owns an equal part of the jobs."""
     users = [USER, *(f"user{number}" for number in range(1, size.users))]
     tokens = [cluster.create_token(user) for user in users]
     for team in range(size.teams):
@@ -93,14 +96,19 @@ def populate(cluster: Installation, size: Size) -> str:
         with closing(Api(cluster, tokens[0])) as api:
             return not json.loads(api.send(f"/v1/jobs?limit=1{query}"))["jobs"]
 
-    for left in range(size.finished_jobs, 0, -WAVE_JOBS):
-        is_last = left <= WAVE_JOBS
-        submit("wave", min(WAVE_JOBS, left), hold=not is_last)
-        if is_last:
-            cluster.until("the jobs have started", lambda: has_no_job("&state=queued"))
-        for user in users:
-            cluster.run("cancel", "--user", user)
+    def cancel_all() -> None:
+        with ThreadPoolExecutor(4) as pool:
+            list(pool.map(lambda user: cluster.run("cancel", "--user", user), users))
         cluster.until("the jobs have ended", has_no_job)
-    submit("train", size.active_jobs // 2, workers=2, resources={"gpus": 8, "gpu_model": "H100"}, time_limit="8h")
-    submit("later", size.active_jobs // 2, hold=True)
-    return tokens[0]
+
+    for left in range(size.finished_jobs - RUN_JOBS, 0, -WAVE_JOBS):
+        submit("wave", min(WAVE_JOBS, left), hold=True)
+        cancel_all()
+    with _simulated_agents(cluster, size):
+        submit("wave", min(RUN_JOBS, size.finished_jobs))
+        cluster.until("the jobs have started", lambda: has_no_job("&state=queued"))
+        cancel_all()
+        gang = {"workers": 2, "resources": {"gpus": 8, "gpu_model": "H100"}, "time_limit": "8h"}
+        submit("train", size.active_jobs // 2, **gang)
+        submit("later", size.active_jobs // 2, hold=True)
+        yield tokens[0]

@@ -17,7 +17,7 @@ from dev.benches.everyday.installation import NODE, USER, Installation, Shell, p
 from dev.benches.harness import Figure, figure, print_report  # noqa: E402
 from dev.testbed import check  # noqa: E402
 
-ROUNDS = 9
+ROUNDS = 7
 HELD_JOBS = 500
 FILES = r"printf '#!/bin/sh\ntrue\n' >job.sh; printf '#!/bin/sh\necho >started\n' >start.sh; mkfifo started"
 START = "sbatch -o /dev/null start.sh && cat started"
@@ -36,7 +36,7 @@ def measure(default: Shell, tuned: Shell, ours: dict[str, Shell]) -> list[Figure
     figures += compare("squeue_empty", "squeue", 40, peer, ours)
     figures += compare("srun", "srun true", 10, peer, ours)
     figures += compare("start", START, 1, peer, ours)
-    figures += compare("start_tuned", START, 4, ("Slurm, tuned", tuned), ours)
+    figures += compare("start_tuned", START, 2, ("Slurm, tuned", tuned), ours)
     for shell in (default, rowen):
         shell.call_ms("sbatch --hold job.sh", HELD_JOBS)
         check(shell.run("squeue -h -t pending | wc -l") == str(HELD_JOBS), "squeue does not list every job")

@@ -19,7 +19,7 @@ sys.path.insert(1, f"{sys.path[0]}/python/src")
 
 import rowen  # noqa: E402
 
-from dev.benches.everyday.history import Api, Size, fabric, populate, simulated_agents  # noqa: E402
+from dev.benches.everyday.history import Api, Size, fabric, populated  # noqa: E402
 from dev.benches.everyday.installation import Installation, Shell, private_machine  # noqa: E402
 from dev.benches.harness import Figure, figure, print_report  # noqa: E402
 
@@ -47,7 +47,7 @@ COMMANDS = {
     "sinfo": "sinfo",
     "squeue": "squeue",
     "sacct": "sacct",
-    "sacct_job": "sacct -j {finished}",
+    "sacct_job": "sacct -j 1",
 }
 # The REST API's path, the console's path, and the call in Python.
 OTHER_INTERFACES: dict[str, tuple[str, str, Callable[[rowen.Client], object]]] = {
@@ -101,8 +101,8 @@ def main() -> None:
             (directory / name / "home").symlink_to(directory / "home")
             with Installation(directory / name) as cluster:
                 cluster.start_all(fabric(size))
-                with simulated_agents(cluster, size):
-                    figures += measure(cluster, name, populate(cluster, size))
+                with populated(cluster, size) as token:
+                    figures += measure(cluster, name, token)
     print_report(figures)
 
 

@@ -24,7 +24,7 @@ use tokio::task::{AbortHandle, JoinSet};
 const TICK_MS: u64 = 500;
 /// The time between the starts of two agents, without and with TLS. Their connection attempts share the machine's cores
 /// with the replicas.
-const START_SPACING: [Duration; 2] = [Duration::from_millis(2), Duration::from_millis(10)];
+const START_SPACING: [Duration; 2] = [Duration::from_millis(2), Duration::from_millis(25)];
 /// A later vouch is ignored.
 const REQUEST_MS: u64 = 60_000;
 /// The exit code of a task that was told to stop.
