@@ -134,9 +134,10 @@ pub(crate) fn describe(problem: &Problem, words: Option<&Words<'_>>) -> (String,
         Problem::InvalidAddress { addr } => {
             pair(format!("{addr:?} is not a valid address"), "use HOST:PORT")
         }
-        Problem::UnknownSecret { name } => pair(
-            format!("you have no secret named {name}"),
-            format!("create it with `rowen secret set {name}`"),
+        // The name is not repeated, because users type the secret's value there by mistake.
+        Problem::UnknownSecret { .. } => pair(
+            "you have no secret with this name",
+            "use a name from `rowen secret list`, or store the value with `rowen secret set NAME`",
         ),
         Problem::OverlappingRanges => {
             pair("has overlapping ranges", "start each range after the end of the previous one")
