@@ -125,7 +125,7 @@ impl Client {
     /// Clients for reads that run at the same time as this client's, on its connection.
     pub async fn readers<const N: usize>(&mut self) -> [Client; N] {
         // Each call reports or retries a failure to connect.
-        let _ = timeout_at(Instant::now() + FIRST_TRY, self.connected()).await;
+        let _ = self.connected().await;
         std::array::from_fn(|_| Client {
             open: self.open.clone(),
             headers: self.headers.clone(),

@@ -9,7 +9,7 @@ mod topology;
 
 use anyhow::{Context as _, bail};
 use clap::Parser;
-use rowen_api::v1::GetJobRequest;
+use rowen_api::v1::{GetJobRequest, JobChoice};
 use rowen_topology::hostlist;
 
 use crate::{Command, Outcome, host_file, print, print_version, variable};
@@ -61,7 +61,9 @@ pub(crate) async fn run(command: &mut Command) -> Outcome {
             write_script(command, &rest[1..]).await
         }
         "ping" => {
-            command.client.who_am_i(Default::default()).await?;
+            // A read needs a majority of the replicas. No job has this ID.
+            let choice = JobChoice { ids: vec![0], ..JobChoice::default() };
+            crate::jobs::active(&mut command.client, choice, true).await?;
             print("Slurmctld(primary) at rowen is UP\n")
         }
         "top" => bail!(

@@ -88,7 +88,11 @@ def measure(cluster: Installation, size: str, token: str) -> list[Figure]:
     with closing(Api(cluster, token)) as api:
         api.headers["Cookie"] = f"rowen_console={token}"
         for name, (rest, console, call) in OTHER_INTERFACES.items():
-            actions = {"REST": partial(api.send, rest), "console": partial(api.send, console), "Python": partial(call, client)}
+            actions: dict[str, Callable[[], object]] = {
+                "REST": partial(api.send, rest),
+                "console": partial(api.send, console),
+                "Python": partial(call, client),
+            }
             figures += [figure(name, f"{size} {interface}", median_ms(it), "ms") for interface, it in actions.items()]
     return figures
 
