@@ -183,12 +183,17 @@ mod tests {
     use super::*;
     use crate::identity::principal::Right;
 
-    /// A caller whose token is not in the cluster's state, as after a revocation, and its open request.
-    fn revoked() -> (Caller, Option<Arc<Permit>>) {
-        let caller = Caller::test("192.0.2.1:1".parse().unwrap(), None, true);
+    /// The token is not in the cluster's state, as after a revocation.
+    fn ask_with_revoked_token(caller: &Caller) -> Option<Arc<Permit>> {
         let (rights, proof) = (&[Right::ReadJobs], Proof::Token([0; 32]));
         let principal = Principal { rights, proof, ..Principal::own("ann") };
-        let request = caller.asks(&principal, &Arc::default()).unwrap();
+        caller.asks(&principal, &Arc::default()).unwrap()
+    }
+
+    /// A caller and its open request.
+    fn revoked() -> (Caller, Option<Arc<Permit>>) {
+        let caller = Caller::test("192.0.2.1:1".parse().unwrap(), None, true);
+        let request = ask_with_revoked_token(&caller);
         (caller, request)
     }
 
@@ -234,9 +239,11 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn an_idle_connection_with_only_a_revoked_token_is_closed_like_a_strangers() {
-        let (caller, request) = revoked();
-        drop(request);
-        assert_eq!(closed(caller).await, ("no authorized request arrived in time", LOOK + VISIT));
+        let caller = Caller::test("192.0.2.1:1".parse().unwrap(), None, true);
+        let closed = tokio::spawn(closed(caller.clone()));
+        sleep(LOOK / 2).await;
+        drop(ask_with_revoked_token(&caller));
+        assert_eq!(closed.await.unwrap(), ("no authorized request arrived in time", LOOK + VISIT));
     }
 
     #[tokio::test(start_paused = true)]
