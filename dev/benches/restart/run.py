@@ -84,12 +84,15 @@ def main() -> None:
     parser.add_argument("part", choices=[*PARTS, "slurm"])
     parser.add_argument("--run", type=int, metavar="N", help="measure only this run, from 0, and print no report")
     parser.add_argument("--keep", type=Path, metavar="DIR", help="keep the clusters' data and logs in this directory")
+    parser.add_argument("--install", action="store_true", help="only download Slurm, for the part `slurm`")
     args = parser.parse_args()
     require_namespaces()
     if args.run is not None:
         isolate()
     elif args.part == "slurm":
         slurm.install()
+    if args.install:
+        return
     # The workers outlive the measurement, and can still create files.
     with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as temporary:
         directory = (args.keep or Path(temporary)).resolve()

@@ -3,24 +3,28 @@
 import os
 import shlex
 import signal
+import subprocess
 import sys
 import time
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
+from dev import testbed
 from dev.benches.restart.journal import RUN, WORKERS, Journal
 from dev.benches.restart.plans import Fault
 from dev.benches.restart.recovery import Outcome
-from dev.testbed import Failure, check, clean_env, output, spawn, wait
+from dev.testbed import Failure, check, clean_env, output, run, spawn, wait
 from dev.testbed.machines import Machines
 
 sys.path.append(str(Path(__file__).resolve().parents[3] / "tests/slurm"))
-from running.machines import TOOLS, install  # noqa: E402
+from running import machines as debian  # noqa: E402
 
 __all__ = ["CASES", "LIMIT_S", "install", "measure"]
 
 LIMIT_S = 780
+# Debian 12's Slurm 22.05 has no expedited requeue, so that case uses 26.05 from Debian forky.
+FORKY = debian.TOOLS.with_name("slurm-forky")
 # The plugins are those of Debian's sample configuration, except that nothing is authenticated. No timer is set.
 CONF = """
 ClusterName=bench
@@ -48,6 +52,7 @@ KillWait=10
 AuthInfo=cred_expire=5
 SchedulerParameters=sched_interval=1
 """
+EXPEDITED = TUNED + "SlurmctldParameters=enable_expedited_requeue\n"
 
 
 @dataclass(frozen=True)
@@ -57,6 +62,7 @@ class Case:
     # The batch script, in which `{}` is the trainer.
     script: str
     settings: str = ""
+    is_expedited: bool = False
 
 
 CASES = [
@@ -66,23 +72,49 @@ CASES = [
     Case("power", Fault.POWER, "srun {}"),
     Case("power with tuned timers", Fault.POWER, "srun {}", TUNED),
     Case("crash with loop and tuned timers", Fault.CRASH, "until srun --kill-on-bad-exit {}; do :; done", TUNED),
+    Case("power with expedited requeue", Fault.POWER, "srun {}", EXPEDITED, is_expedited=True),
 ]
+
+
+def install() -> None:
+    debian.install()
+    if (FORKY / "usr/sbin/slurmstepd").exists():
+        return
+    FORKY.mkdir(exist_ok=True)
+    unpack = Path(testbed.__file__).with_name("unpack_debian_13.sh")
+    subprocess.run([unpack, "--suite", "forky", FORKY, "slurmd", "slurmctld", "slurm-client"], stdout=sys.stderr, check=True)
+    for daemon in ("slurmctld", "slurmd", "slurmstepd"):
+        (FORKY / f"usr/sbin/{daemon}-wlm").rename(FORKY / f"usr/sbin/{daemon}")
+
+
+def use_forky(directory: Path) -> None:
+    """Covers /usr in this run's namespaces, because forky's Slurm needs a newer C library."""
+    plugins = f"/usr/lib/{os.uname().machine}-linux-gnu/slurm-wlm"
+    run("mount", "-t", "overlay", "overlay", "-o", f"lowerdir={FORKY}/usr:/usr", "/usr")
+    run("mount", "--bind", f"{FORKY}{plugins}", plugins)
+    # Otherwise, slurmd asks systemd for a cgroup.
+    (directory / "cgroup.conf").write_text("CgroupPlugin=disabled\n")
+    # The suite is still in development, so its version can change.
+    print(f"slurm: Debian forky has {output('/usr/sbin/slurmctld', '-V')}", file=sys.stderr)
 
 
 def measure(case: Case, directory: Path) -> Outcome:
     machines, journal = Machines(["n1", "n2", "n3"]), Journal(directory)
+    tools, options = (FORKY, ["--requeue=expedite"]) if case.is_expedited else (debian.TOOLS, [])
     env = clean_env("SLURM_", "SBATCH_", "SRUN_") | {"SLURM_CONF": str(directory / "slurm.conf")}
     (directory / "slurm.conf").write_text(CONF.format(dir=directory) + case.settings)
+    if case.is_expedited:
+        use_forky(directory)
     spawn("/usr/sbin/slurmctld", "-D", "-c", log=directory / "slurmctld.log", env=env)
     for node in machines.names:
         (directory / node).mkdir()
-        daemon = [TOOLS / "usr/sbin/slurmd", "-D", "-N", node, "-d", TOOLS / "usr/sbin/slurmstepd"]
+        daemon = [tools / "usr/sbin/slurmd", "-D", "-N", node, "-d", tools / "usr/sbin/slurmstepd"]
         spawn(*machines.on(node), *daemon, log=directory / f"{node}.log", env=env)
     wait("idle nodes", lambda: output("sinfo", "-h", "-t", "idle", "-o", "%D", env=env, good=None) == "3", 120, 2)
 
     script = "export MASTER_ADDR=$SLURMD_NODENAME MASTER_PORT=29500\n"
     script += case.script.format(shlex.join(journal.command(RUN, "sockets")))
-    output("sbatch", f"--nodes={WORKERS}", "--wrap", script, env=env, cwd=directory)
+    output("sbatch", f"--nodes={WORKERS}", *options, "--wrap", script, env=env, cwd=directory)
     wait("the first checkpoint", journal.saved, 120, 1)
     # The batch script runs beside rank 0, and survives.
     worker = journal.started()[1]
