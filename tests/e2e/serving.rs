@@ -129,7 +129,10 @@ fn tasks_get_secrets_and_files_and_no_disk_has_the_secret() {
     let file = json!({"name": "one", "command": says, "resources": {"gpus": 1}, "env": env});
     fs::write(&job, file.to_string()).unwrap();
     let refused = dev.rowen(&["submit", job.to_str().unwrap()]);
-    assert!(!refused.status.success() && text(&refused.stderr).contains("hf"));
+    // The error names the variable instead of the secret, whose value a user may have typed by mistake.
+    let error = text(&refused.stderr);
+    assert!(!refused.status.success() && error.contains("env.TOKEN"), "{error}");
+    assert!(!error.split([' ', '`', ';']).any(|word| word == "hf"), "{error}");
 
     set_secret(&dev, "hf");
     let shouted = secret_value().to_uppercase();
